@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,10 @@ use futures::future::join_all;
 
 use super::wait::wait;
 use super::*;
-use crate::address::{NodeAddress, PEER_PORT_OFFSET};
+use crate::address::NodeAddress;
 use crate::config::{Consistency, Durability};
 use crate::raft::Role;
+use crate::rt::free_port::free_port;
 
 /// Nodes with addresses, each with its directory.
 struct Cluster {
@@ -22,16 +23,8 @@ struct Cluster {
     folder: tempfile::TempDir,
 }
 
-/// An address whose peer port is free; no two of this process are the same. Below the ports that
-/// the kernel gives to outgoing connections.
 fn free_address() -> String {
-    static NEXT: AtomicU16 = AtomicU16::new(16_000);
-    loop {
-        let port = NEXT.fetch_add(1, Ordering::Relaxed);
-        if TcpListener::bind(("127.0.0.1", port + PEER_PORT_OFFSET)).is_ok() {
-            return format!("127.0.0.1:{port}");
-        }
-    }
+    format!("127.0.0.1:{}", free_port())
 }
 
 impl Cluster {

@@ -1,16 +1,17 @@
 //! Ports for the servers of a test process: of the unit tests, and of `tests/it`, which has this
 //! file as a module too.
 //!
-//! A server's port and its peer port, 10,000 above, both lie below those that the kernel gives to
-//! outgoing connections. Test processes that run at the same time take theirs from blocks of their
-//! own: between a look at a port and the server's own there is a moment, and a node that is killed
-//! comes back at its port, which is nobody else's meanwhile.
+//! A port stays reserved until the process ends, so a node can restart on it at any time:
+//! - A port and its peer port, 10,000 above, both lie below the kernel's ephemeral range.
+//! - Concurrent test processes take their ports from different blocks.
+//! - A process never hands out a port twice. It claims another block when one is used up.
 
 use std::net::TcpListener;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::Mutex;
 
 /// What a node's peer port lies above its port.
 pub const PEER_OFFSET: u16 = 10_000;
@@ -22,17 +23,16 @@ const BLOCKS: u16 = PEER_OFFSET / BLOCK_PORTS;
 
 /// A block that is this process' as long as it lives: a name in the kernel that only one can have.
 struct Block {
-    first: u16,
-    next: AtomicU16,
+    unused: Range<u16>,
     _name: UnixListener,
 }
 
 impl Block {
     fn claim(number: u16) -> Option<Block> {
         let name = SocketAddr::from_abstract_name(format!("quorate-test-ports-{number}")).ok()?;
+        let first = FIRST + number * BLOCK_PORTS;
         Some(Block {
-            first: FIRST + number * BLOCK_PORTS,
-            next: AtomicU16::new(0),
+            unused: first..first + BLOCK_PORTS,
             _name: UnixListener::bind_addr(&name).ok()?,
         })
     }
@@ -40,16 +40,39 @@ impl Block {
 
 /// A port that nobody listens on, nor on its peer port.
 pub fn free_port() -> u16 {
-    static BLOCK: OnceLock<Block> = OnceLock::new();
-    let block = BLOCK.get_or_init(|| {
-        let claimed = (0..BLOCKS).find_map(Block::claim);
-        claimed.expect("a block of ports: too many test processes")
-    });
-    let bind = |port| TcpListener::bind(("127.0.0.1", port));
-    let mut ports = (0..BLOCK_PORTS).map(|_| {
-        let step = block.next.fetch_add(1, Ordering::Relaxed);
-        block.first + step % BLOCK_PORTS
-    });
-    let found = ports.find(|port| bind(*port).and(bind(port + PEER_OFFSET)).is_ok());
-    found.expect("a free port")
+    static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
+    let mut claimed = CLAIMED.lock().expect("no earlier allocation failed");
+    loop {
+        let mut unused = claimed.iter_mut().flat_map(|block| &mut block.unused);
+        if let Some(port) = unused.find(|port| is_free(*port)) {
+            return port;
+        }
+        let block = (0..BLOCKS).find_map(Block::claim);
+        claimed.push(block.expect("a block of ports: too many test processes"));
+    }
+}
+
+/// Whether a node could listen on `port` and on its peer port.
+pub fn is_free(port: u16) -> bool {
+    [port, port + PEER_OFFSET].into_iter().all(|port| {
+        TcpListener::bind(("0.0.0.0", port)).is_ok_and(|listener| {
+            // A child that another thread has just forked holds a copy until its exec. Closing ours
+            // would leave that copy listening; a shutdown ends both.
+            // SAFETY: a plain call on a descriptor that is open.
+            unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) == 0 }
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn no_port_is_handed_out_twice() {
+        let mut seen = HashSet::new();
+        assert!((0..=BLOCK_PORTS).all(|_| seen.insert(free_port())));
+    }
 }

@@ -1,7 +1,6 @@
 //! A server of a test's own, alone.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use tempfile::TempDir;
 
@@ -117,25 +116,14 @@ impl Server {
     /// Starts the server again, on what it left in its directory.
     pub fn begin(&mut self) {
         assert!(self.node.is_none(), "the server runs");
-        let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
-            self.port = free_port();
-            let mut node = self.spawn();
-            match node.serve_or_end() {
-                Ok(mut connection) => {
-                    // Read to its end: the server has let go of the connection then.
-                    let sent = connection.send(b"QUIT\r\n");
-                    let rest = sent.and_then(|()| connection.rest());
-                    assert_eq!(rest.expect("a farewell"), b"+OK\r\n");
-                    self.node = Some(node);
-                    return;
-                }
-                // Another process may have taken the port in between.
-                Err(ended) if ended.output.contains("in use") => {}
-                Err(ended) => panic!("the server does not start:\n{}", ended.output),
-            }
-        }
-        panic!("no free port");
+        self.port = free_port();
+        let mut node = self.spawn();
+        let mut connection = node.connect();
+        // Read to its end: the server has let go of the connection then.
+        let sent = connection.send(b"QUIT\r\n");
+        let rest = sent.and_then(|()| connection.rest());
+        assert_eq!(rest.expect("a farewell"), b"+OK\r\n");
+        self.node = Some(node);
     }
 
     fn spawn(&self) -> Node {
