@@ -3,10 +3,13 @@
 passed=0
 failed=0
 failures=()
+skips=()
 
 steps_begin() {
     steps_dir=$(mktemp -d "${TMPDIR:-/tmp}/quorate-test.XXXXXX")
     trap 'rm -rf "$steps_dir"' EXIT
+    # Tests append `name: reason` here (src/rt/skip.rs).
+    export QUORATE_SKIPS=$steps_dir/skips
 }
 
 # run NAME SECONDS COMMAND..: runs it, shown and kept in $output; its status is returned.
@@ -33,23 +36,33 @@ step() {
     fi
 }
 
-# tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say.
+# skip NAME REASON: a step that cannot run here.
+skip() {
+    skips+=("$1: $2")
+}
+
+# tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say, less the skipped tests.
 tests() {
+    : >"$QUORATE_SKIPS"
     run "$@"
     local status=$?
     local good bad
     good=$(awk '/^test result:/ { sum += $4 } END { print sum + 0 }' "$output")
     bad=$(awk '/^test result:/ { sum += $6 } END { print sum + 0 }' "$output")
+    local name reason
     passed=$((passed + good))
+    while read -r name reason; do
+        # A test that skipped one part and failed in another counts as failed.
+        grep -qxF "test ${name%:} ... FAILED" "$output" && continue
+        skip "$1" "$name $reason"
+        [ "$good" = 0 ] || passed=$((passed - 1))
+    done < <(sort -u -k1,1 "$QUORATE_SKIPS")
     if [ "$status" != 0 ] && [ "$bad" = 0 ]; then
         # It did not build, died, or ran out of time.
         bad=1
     elif [ "$status" = 0 ] && [ "$((good + bad))" = 0 ]; then
-        # Zero tests is no pass, except where there may be none.
-        case $1 in
-            examples* | long*) ;;
-            *) echo "$1: no test ran"; bad=1 ;;
-        esac
+        echo "$1: no test ran"
+        bad=1
     fi
     failed=$((failed + bad))
     if [ "$bad" != 0 ]; then
@@ -58,10 +71,17 @@ tests() {
 }
 
 steps_end() {
-    local failure
+    local failure skipped
+    for skipped in "${skips[@]+"${skips[@]}"}"; do
+        echo "skipped: $skipped"
+    done
+    if [ "${#skips[@]}" != 0 ] && [ "${CI:-false}" != false ]; then
+        failed=$((failed + 1))
+        failures+=("CI allows no skips")
+    fi
     for failure in "${failures[@]+"${failures[@]}"}"; do
         echo "failed: $failure"
     done
-    echo "$passed passed, $failed failed"
+    echo "$passed passed, $failed failed, ${#skips[@]} skipped"
     [ "$failed" = 0 ]
 }

@@ -165,7 +165,7 @@ fn redis_says(file: &str) -> Option<Fact> {
     match fs::read_to_string(folder.join(file)) {
         Ok(text) => Some(Json(&text).fact()),
         Err(error) => {
-            eprintln!("skipped, there is no {file}: {error}");
+            crate::rt::skip::skip(&format!("there is no {file}: {error}"));
             None
         }
     }

@@ -42,6 +42,8 @@ pub mod ring;
 pub mod scratch;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(test)]
+pub mod skip;
 pub mod socket;
 mod spin;
 pub mod timer;

@@ -6,6 +6,7 @@
 
 mod absences;
 mod circles;
+mod gate;
 mod layers;
 mod papers;
 mod sizes;

@@ -182,7 +182,7 @@ fn a_node_that_gets_no_cpu_says_so() {
                 node,
                 &["WARN", "short of CPU", "cluster-election-ms"],
             ),
-            false => eprintln!("skipped: no thread may take a CPU for itself"),
+            false => crate::kit::skip("cannot give a thread a CPU of its own"),
         }
     });
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::{ARGS, check, check_restarted, is_root, set, set_until_refused};
-use crate::kit::{Node, Value, free_port, ok, run_to_end};
+use crate::kit::{Node, Value, free_port, ok, run_to_end, skip};
 
 /// Something mounted below a directory of the test.
 pub struct Mounted {
@@ -36,7 +36,7 @@ impl Mounted {
             &["-t", "tmpfs", "-o", &size, "tmpfs", path(&place)],
         );
         if !done {
-            eprintln!("skipped: nothing can be mounted");
+            skip("cannot mount a tmpfs");
         }
         done.then_some(Mounted {
             place,
@@ -55,7 +55,7 @@ impl Mounted {
         let done = run("mkfs.ext4", &["-q", "-O", "^has_journal", path(&image)])
             && run("mount", &["-o", "loop", path(&image), path(&place)]);
         if !done {
-            eprintln!("skipped: no disk can be made");
+            skip("cannot create and mount an ext4 loop device");
         }
         done.then_some(Mounted {
             place,

@@ -19,7 +19,7 @@ pub fn is_root(test: &str) -> bool {
     // SAFETY: geteuid only reads.
     let root = unsafe { libc::geteuid() } == 0;
     if !root {
-        eprintln!("{test}: skipped, it has to be run by root");
+        crate::kit::skip(&format!("{test} needs root"));
     }
     root
 }

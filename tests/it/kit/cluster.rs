@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::network::{Namespace, Network, host};
-use super::{Connection, Ended, Node, PATIENCE, PEER_OFFSET, Value, field};
+use super::{Connection, Ended, Node, PATIENCE, Value, field};
 
 /// Small files, so that a node that was away for a while needs a checkpoint.
 pub const SMALL: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
@@ -115,7 +115,7 @@ impl Cluster {
                 Some(Cluster::of(seats, Some(network), cores, args))
             }
             Err(error) => {
-                eprintln!("skipped: no network can be made: {error}");
+                super::skip(&format!("cannot create a network namespace: {error}"));
                 None
             }
         }
@@ -464,15 +464,9 @@ impl Drop for Cluster {
 /// Waits until the kernel has let go of the ports of a node that was killed: rings are taken down
 /// after their process is gone.
 fn await_freed(seat: &Seat) {
-    let bind = || {
-        TcpListener::bind(("0.0.0.0", seat.port))
-            .and(TcpListener::bind(("0.0.0.0", seat.port + PEER_OFFSET)))
-    };
-    super::eventually("the ports are free", || {
-        let bound = match &seat.namespace {
-            Some(namespace) => namespace.inside(bind),
-            None => bind(),
-        };
-        bound.is_ok()
+    let is_free = || super::port::is_free(seat.port);
+    super::eventually("the ports are free", || match &seat.namespace {
+        Some(namespace) => namespace.inside(|| Ok(is_free())).expect("the namespace"),
+        None => is_free(),
     });
 }

@@ -17,6 +17,8 @@ mod redis_server;
 mod script;
 mod seed;
 mod server;
+#[path = "../../../src/rt/skip.rs"]
+mod skip;
 mod value;
 mod wire;
 
@@ -31,6 +33,7 @@ pub use redis_server::Redis;
 pub use script::Script;
 pub use seed::{Seed, seed_of};
 pub use server::Server;
+pub use skip::skip;
 pub use value::{Value, bulk, command, encode, error, field, integer, ok, shown};
 pub use wire::Wire;
 

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::clients::run;
 use crate::http;
-use crate::kit::program;
+use crate::kit::{program, skip};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -30,16 +30,25 @@ fn package() -> (String, TempDir) {
     (path, folder)
 }
 
-/// Whether this test can make namespaces with file systems of their own.
-fn is_root() -> bool {
-    // SAFETY: a plain call.
-    unsafe { libc::geteuid() == 0 }
+/// Whether the namespaces and mounts of an installation can be made; skips the test otherwise.
+/// Being root is not enough in a chroot or a container.
+fn can_isolate() -> bool {
+    let place = tempfile::tempdir().unwrap();
+    let mounts = "mount -t tmpfs tmpfs \"$0\" && cd \"$0\" && mkdir upper work root && \
+                  mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root";
+    let mut probe = Command::new("unshare");
+    probe.args(["--mount", "--net", "--pid", "--fork", "sh", "-c", mounts]);
+    let output = probe.arg(place.path()).output().expect("unshare runs");
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        skip(&format!("cannot isolate the installation: {error}"));
+    }
+    output.status.success()
 }
 
 #[test]
 fn the_debian_package_serves_as_its_unit_says() {
-    if !is_root() {
-        eprintln!("skipped: only root can install a package");
+    if !can_isolate() {
         return;
     }
     let (package, _folder) = package();

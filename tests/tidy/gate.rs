@@ -1,0 +1,63 @@
+//! The gate counts what really ran.
+
+use std::process::Command;
+
+use crate::source::{report, sources};
+
+/// Runs `steps` as `scripts/test` does. Returns whether the gate passed, and its summary.
+fn gate(ci: &str, steps: &str) -> (bool, String) {
+    let script = format!(
+        "set -uo pipefail; source scripts/lib/steps.sh; steps_begin; {{ {steps}; }} >&2; steps_end"
+    );
+    let mut bash = Command::new("bash");
+    bash.current_dir(env!("CARGO_MANIFEST_DIR")).env("CI", ci);
+    let output = bash.args(["-c", &script]).output().unwrap();
+    let summary = String::from_utf8(output.stdout).unwrap();
+    (output.status.success(), summary)
+}
+
+/// Three tests, of which one reports a skip twice.
+const SKIPPING: &str = r#"tests unit 60 sh -c '
+    printf "a::b: needs root\na::b: needs root\n" >>"$QUORATE_SKIPS"
+    echo "test result: ok. 3 passed; 0 failed"'"#;
+
+#[test]
+fn a_skip_is_counted_once_and_is_no_pass() {
+    let next = "tests next 60 echo 'test result: ok. 1 passed; 0 failed'";
+    let steps = format!("{SKIPPING}; {next}; skip valkey 'not installed'");
+    let summary = "skipped: unit: a::b: needs root\nskipped: valkey: not installed\n\
+                   3 passed, 0 failed, 2 skipped\n";
+    assert_eq!(gate("", &steps), (true, summary.into()));
+}
+
+#[test]
+fn a_skip_fails_in_ci() {
+    let (passed, summary) = gate("true", SKIPPING);
+    assert!(!passed && summary.ends_with("2 passed, 1 failed, 1 skipped\n"));
+    assert!(gate("true", "step fine 60 true").0);
+}
+
+#[test]
+fn a_run_without_tests_fails() {
+    for command in [
+        "true",
+        "false",
+        "echo 'test result: ok. 0 passed; 0 failed'",
+    ] {
+        let (passed, summary) = gate("", &format!("tests unit 60 {command}"));
+        assert!(!passed && summary.ends_with("0 passed, 1 failed, 0 skipped\n"));
+    }
+}
+
+#[test]
+fn no_test_only_prints_that_it_skips() {
+    let mut places = Vec::new();
+    for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
+        for (at, line) in file.lines() {
+            if line.contains("println!(\"skip") {
+                places.push(format!("{}:{at}", file.path));
+            }
+        }
+    }
+    report("uncounted skips; call `skip` instead", places);
+}
