@@ -264,7 +264,8 @@ fn is_first(spec: &Spec, context: &Context<'_>) -> bool {
 /// Whether there is a sorted set whose members do not all have the same score. O(log n).
 fn has_many_scores(context: &Context<'_>, key: &[u8]) -> bool {
     let set = context.peek::<SortedSet>(key).ok().flatten();
-    let score = |set: &SortedSet, at: usize| set.at(at).map(|(_, score)| score);
+    // By rank: `SortedSet::at` goes by the order of insertion.
+    let score = |set: &SortedSet, rank: usize| Some(set.range(rank, rank + 1).next()?.1);
     set.is_some_and(|set| score(set, 0) != score(set, set.len().saturating_sub(1)))
 }
 

@@ -14,7 +14,7 @@ use super::passing::Replica;
 use super::{Scene, keyspaces};
 
 /// Write commands that the other vocabularies leave out.
-const REST: &[&str] = &[
+pub const REST: &[&str] = &[
     "PSETEX k t v",
     "XGROUP CREATE stream g 0 MKSTREAM",
     "XGROUP CREATECONSUMER stream g one",

@@ -21,6 +21,7 @@ mod collections;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;
 mod passing;
+mod propagation;
 pub(crate) mod redis;
 mod render;
 

@@ -86,7 +86,7 @@ fn held(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), Held> {
     entries.collect()
 }
 
-fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
+pub fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
     let pair = |one: &[u8], other: &[u8]| [one, b"\0", other].concat();
     let mut texts: Vec<Vec<u8>> = match entry.value() {
         ValueRef::String(string) => vec![string.as_bytes().into_owned()],

@@ -1,0 +1,145 @@
+//! A real server runs what is propagated to replicas, and holds the same data after every command.
+//!
+//! `passing.rs` replays the same stream on our own engine. That cannot show where a command that is
+//! propagated verbatim has another effect in Redis.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::clock::now_ms;
+use crate::command::Rng;
+use crate::resp::{Args, Decoder};
+
+use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, draw, with_args};
+use super::passing::texts;
+use super::redis::Redis;
+use super::{Scene, changes, fuzz, render};
+
+/// Sorted sets whose order by score, by member and by insertion all differ.
+const MIXED_SCORES: &[&str] = &[
+    "ZADD a b m b m b m",
+    "ZADD a b m b m b m b m",
+    "ZINCRBY a 0.1 m",
+    "ZREMRANGEBYLEX a l l",
+    "ZREMRANGEBYLEX a l +",
+    "ZREMRANGEBYLEX a - l",
+    "ZREMRANGEBYRANK a b b",
+    "ZREMRANGEBYSCORE a r r",
+    "ZPOPMIN a",
+    "ZPOPMAX a",
+];
+
+/// The value and the expiry of a key.
+fn state(scene: &Scene, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
+    let entry = scene.keyspace.db(db.into()).peek(key, 0)?;
+    let texts = texts(entry).into_iter();
+    let texts = texts.map(|text| text.escape_ascii().to_string());
+    Some((texts.collect(), entry.expires_at_ms()))
+}
+
+/// The server, and the database that its connection has selected.
+struct Replica(Redis, u8);
+
+impl Replica {
+    fn run(&mut self, db: u8, args: Args<'_>) -> Vec<u8> {
+        if std::mem::replace(&mut self.1, db) != db {
+            self.0.run_line(&format!("SELECT {db}"));
+        }
+        self.0.run(args)
+    }
+
+    fn state(&mut self, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
+        let dump = with_args(&[b"DUMP", key], |args| self.run(db, args));
+        let start = dump.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        let payload = dump.get(start..dump.len() - 2)?;
+        let mut copy = Scene::new();
+        let restored = with_args(&[b"RESTORE", key, b"0", payload], |args| copy.run(args));
+        assert_eq!(render::reply(&restored), render::reply(b"+OK\r\n"));
+        let expiry = with_args(&[b"PEXPIRETIME", key], |args| self.run(db, args));
+        let expiry: i64 = render::reply(&expiry)[1..].parse().unwrap();
+        Some((state(&copy, 0, key)?.0, expiry.max(0) as u64))
+    }
+
+    /// Runs what the last command propagated, and compares the keys that it changed.
+    fn follow(&mut self, scene: &Scene) -> Result<(), String> {
+        for (db, bytes) in scene.passed.mutation_at(0) {
+            let mut decoder = Decoder::default();
+            decoder.decode(bytes).expect("a request");
+            let reply = self.run(db, Args::new(bytes, decoder.spans()));
+            if reply.starts_with(b"-") {
+                return Err(format!(
+                    "{}: {}",
+                    bytes.escape_ascii(),
+                    reply.escape_ascii()
+                ));
+            }
+        }
+        let changes = scene.changes.iter();
+        let keys: BTreeSet<_> = changes.map(|one| (one.db, one.key.as_bytes())).collect();
+        for (db, key) in keys {
+            let (ours, theirs) = (state(scene, db, &key), self.state(db, &key));
+            if ours != theirs {
+                return Err(format!("ours   {ours:?}\n  redis  {theirs:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[test]
+#[ignore = "starts a redis-server"]
+fn redis_holds_the_same_after_each_propagated_command() {
+    let mut replica = Replica(Redis::start(), 0);
+    // A key that expires during the test would vanish from Redis alone: it is no real replica.
+    let rest = changes::REST.iter().copied();
+    let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
+    let rest: Vec<&str> = rest.collect();
+    let grammars = [
+        MIXED_SCORES,
+        STRINGS,
+        COLLECTIONS,
+        STREAMS,
+        GROUPS,
+        SKETCHES,
+        PLACES,
+        &rest,
+    ];
+    let mut differing = BTreeMap::new();
+    for seed in 0..fuzz::rounds() {
+        let (mut rng, mut scene) = (Rng::new(seed), Scene::new());
+        scene.now_ms = now_ms();
+        replica.0.run_line("FLUSHALL");
+        for _ in 0..100 {
+            let words = draw(&mut rng, grammars[seed as usize % grammars.len()]);
+            if words[0] == "SELECT" {
+                scene.db = words[1].parse().unwrap();
+                continue;
+            }
+            with_args(&words, |args| scene.run(args));
+            if let Err(why) = replica.follow(&scene) {
+                let report = format!("seed {seed}: {words:?}\n  {why}");
+                differing.entry(words[0].clone()).or_insert(report);
+                break;
+            }
+        }
+    }
+    let report: Vec<String> = differing.into_values().collect();
+    assert!(report.is_empty(), "{}", report.join("\n"));
+}
+
+#[test]
+fn a_lexical_range_is_propagated_verbatim_only_where_all_scores_are_equal() {
+    // Both encodings, with the odd score at the first, a middle and the last insertion.
+    for count in [3, 300] {
+        for odd in [None, Some(0), Some(1), Some(count - 1)] {
+            let mut scene = Scene::new();
+            for member in 0..count {
+                let score = u8::from(odd == Some(member));
+                scene.run_line(&format!("ZADD key {score} {member}"));
+            }
+            scene.run_line("ZREMRANGEBYLEX key - +");
+            let (_, sent) = scene.passed.mutation_at(0).next().unwrap();
+            let is_verbatim = String::from_utf8_lossy(sent).contains("zremrangebylex");
+            assert_eq!(is_verbatim, odd.is_none(), "{count} members, {odd:?}");
+        }
+    }
+}
