@@ -1,10 +1,8 @@
-//! What `COMMAND` says of each command, held against what Redis 7.2.6 says of it where that lies
-//! beside the repository (`../shared/redis`, see its README).
+//! What `COMMAND` says of each command, held against Redis 7.2: the version that a node announces.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
 
+use super::golden::redis::Redis;
 use super::resolve::tests::request;
 use super::{command, public};
 use crate::resp::Reply;
@@ -111,64 +109,36 @@ impl Fact {
     }
 }
 
-/// Reads as much of JSON as the files have: no fractions, and escapes of quotes only.
-struct Json<'t>(&'t str);
-
-impl Json<'_> {
-    fn eat(&mut self, mark: char) -> bool {
-        self.0 = self.0.trim_start();
-        let rest = self.0.strip_prefix(mark);
-        self.0 = rest.unwrap_or(self.0);
-        rest.is_some()
-    }
-
-    fn fact(&mut self) -> Fact {
-        if self.eat('[') {
-            let mut items = Vec::new();
-            while !self.eat(']') {
-                items.push(self.fact());
-                self.eat(',');
-            }
-            return Fact::list(items);
+/// Takes one RESP3 value off the front of `rest`.
+fn parse(rest: &mut &str) -> Fact {
+    let (line, after) = rest.split_once("\r\n").expect("a line");
+    *rest = after;
+    let (kind, text) = line.split_at(1);
+    let count = || text.parse::<usize>().expect("a length");
+    match kind {
+        ":" => Fact::Number(text.parse().expect("a number")),
+        "+" => Fact::Text(text.into()),
+        "$" => {
+            *rest = &after[count() + 2..];
+            Fact::Text(after[..count()].into())
         }
-        if self.eat('{') {
-            let mut map = BTreeMap::new();
-            while !self.eat('}') {
-                let name = self.fact().text();
-                assert!(self.eat(':'));
-                map.insert(name, self.fact());
-                self.eat(',');
-            }
-            return Fact::Map(map);
+        "*" | "~" => Fact::list((0..count()).map(|_| parse(rest)).collect()),
+        "%" => {
+            let pairs = (0..count()).map(|_| (parse(rest).text(), parse(rest)));
+            Fact::Map(pairs.collect())
         }
-        if self.eat('"') {
-            let ends = self.0.match_indices('"').map(|(at, _)| at);
-            let end = { ends }
-                .find(|at| !self.0[..*at].ends_with('\\'))
-                .expect("a closing quote");
-            let (text, rest) = self.0.split_at(end);
-            self.0 = &rest[1..];
-            return Fact::Text(text.replace("\\\"", "\""));
-        }
-        let end = self.0.find([',', ']', '}']).unwrap_or(self.0.len());
-        let (number, rest) = self.0.split_at(end);
-        self.0 = rest;
-        Fact::Number(number.trim().parse().expect("a number"))
+        _ => panic!("unexpected reply: {line}"),
     }
 }
 
 /// Arguments that commands have since a later version.
 const LATER: &[(&str, &str)] = &[("set", "comparison-value"), ("xreadgroup", "min-idle-time")];
 
-fn redis_says(file: &str) -> Option<Fact> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/redis");
-    match fs::read_to_string(folder.join(file)) {
-        Ok(text) => Some(Json(&text).fact()),
-        Err(error) => {
-            crate::rt::skip::skip(&format!("there is no {file}: {error}"));
-            None
-        }
-    }
+fn redis_says(line: &str) -> Option<Fact> {
+    let mut redis = Redis::start_pinned("redis-7.2")?;
+    redis.run_line("HELLO 3");
+    let reply = String::from_utf8(redis.run_line(line)).expect("UTF-8");
+    Some(parse(&mut reply.as_str()))
 }
 
 fn quorate_says(line: &str) -> Fact {
@@ -196,7 +166,7 @@ fn docs_by_name(docs: &Fact, found: &mut BTreeMap<String, Fact>) {
 
 #[test]
 fn command_info_is_that_of_redis() {
-    let Some(theirs) = redis_says("command-7.2.6.json") else {
+    let Some(theirs) = redis_says("COMMAND") else {
         return;
     };
     let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
@@ -214,12 +184,14 @@ fn command_info_is_that_of_redis() {
 
 #[test]
 fn command_docs_are_those_of_redis() {
-    let Some(theirs) = redis_says("command-docs-7.2.6.json") else {
+    let Some(theirs) = redis_says("COMMAND DOCS") else {
         return;
     };
     let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
     docs_by_name(&theirs, &mut redis);
     docs_by_name(&quorate_says("command docs"), &mut quorate);
+    let compared = quorate.keys().filter(|name| redis.contains_key(*name));
+    assert!(compared.count() > public().count());
     for (name, docs) in &quorate {
         // Redis does not describe the arguments of `DEBUG`.
         let Some(expected) = redis.get(name).filter(|_| name != "debug") else {

@@ -7,7 +7,8 @@ use super::parse::parse;
 use super::wait::wait;
 use super::{Error, Node, Reply, Session};
 use crate::command::Rng;
-use crate::command::golden::fuzz::{agree, rounds};
+use crate::command::golden::differences::Differences;
+use crate::command::golden::fuzz::{agree_apart_from, rounds};
 use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, draw, pick, with_args};
 use crate::command::golden::redis::{Connection, Redis};
 use crate::config::Durability;
@@ -70,7 +71,11 @@ fn show(reply: &Reply) -> String {
 }
 
 /// What differs between the replies to these commands.
-fn difference(commands: &[Words], replies: &[(Reply, Reply)]) -> Option<String> {
+fn difference(
+    known: &Differences,
+    commands: &[Words],
+    replies: &[(Reply, Reply)],
+) -> Option<String> {
     let mut queued: &[Words] = &[];
     for (at, (words, (ours, theirs))) in commands.iter().zip(replies).enumerate() {
         if words[0] == "MULTI" {
@@ -80,9 +85,10 @@ fn difference(commands: &[Words], replies: &[(Reply, Reply)]) -> Option<String> 
             ("EXEC", Reply::Array(ours), Reply::Array(theirs)) => {
                 let mut replies = queued.iter().zip(ours.iter().zip(theirs));
                 ours.len() == theirs.len()
-                    && replies.all(|(words, (a, b))| agree(&words[0], &show(a), &show(b)))
+                    && replies
+                        .all(|(words, (a, b))| agree_apart_from(known, words, &show(a), &show(b)))
             }
-            (name, ours, theirs) => agree(name, &show(ours), &show(theirs)),
+            (_, ours, theirs) => agree_apart_from(known, words, &show(ours), &show(theirs)),
         };
         if !is_same {
             let (ours, theirs) = (show(ours), show(theirs));
@@ -101,12 +107,18 @@ fn some(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Words> {
 }
 
 /// One step of a client: a pipeline, or a transaction with what another client writes before it.
-fn step(rng: &mut Rng, vocabulary: &[&str], one: &mut Pair, other: &mut Pair) -> Option<String> {
+fn step(
+    known: &Differences,
+    rng: &mut Rng,
+    vocabulary: &[&str],
+    one: &mut Pair,
+    other: &mut Pair,
+) -> Option<String> {
     let count = 1 + rng.below(12);
     let commands = some(rng, vocabulary, count);
     if rng.below(2) == 0 {
         let replies = one.run(&commands);
-        return difference(&commands, &replies);
+        return difference(known, &commands, &replies);
     }
     let mut between = Vec::new();
     if rng.below(3) > 0 {
@@ -118,21 +130,22 @@ fn step(rng: &mut Rng, vocabulary: &[&str], one: &mut Pair, other: &mut Pair) ->
         // It changes here what is in neither database, too.
         between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
         let replies = other.run(&between);
-        if let Some(text) = difference(&between, &replies) {
+        if let Some(text) = difference(known, &between, &replies) {
             return Some(text);
         }
         between.insert(0, watch);
     }
     let transaction = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
     let replies = one.run(&transaction);
-    difference(&transaction, &replies)
+    difference(known, &transaction, &replies)
         .map(|text| format!("behind {between:?}, in {transaction:?}\n{text}"))
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_answers_pipelines_and_transactions_alike() {
-    let redis = Redis::start();
+    let mut redis = Redis::start();
+    let known = redis.differences();
     // Everything on one core; four shards beside a Raft core.
     for cores in [1, 5] {
         let folder = tempfile::tempdir().unwrap();
@@ -145,7 +158,8 @@ fn redis_answers_pipelines_and_transactions_alike() {
             let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
             let (mut one, mut other) = (Pair::new(&node, &redis), Pair::new(&node, &redis));
             one.run(&[words("FLUSHALL")]);
-            let found = (0..10).find_map(|_| step(&mut rng, vocabulary, &mut one, &mut other));
+            let found =
+                (0..10).find_map(|_| step(&known, &mut rng, vocabulary, &mut one, &mut other));
             differing.extend(found.map(|text| format!("{cores} cores, seed {seed}: {text}")));
         }
         node.stop().wait().unwrap();

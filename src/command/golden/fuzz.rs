@@ -9,6 +9,7 @@ use crate::clock::now_ms;
 use crate::command::{Flags, Rng, resolve};
 use crate::keyspace::{Database, Keyspace};
 
+use super::differences::{Differences, has_diverged};
 use super::grammar::{
     COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, pick,
     with_args,
@@ -64,6 +65,12 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
     }
 }
 
+/// As [`agree`], apart from the known differences of a server.
+pub fn agree_apart_from(known: &Differences, words: &[String], ours: &str, theirs: &str) -> bool {
+    let same = |ours: &str, theirs: &str| agree(&words[0], ours, theirs);
+    ours == theirs || known.agree(&words.join(" "), ours, theirs, same)
+}
+
 /// Rounds in all: some seconds' worth, or as many as `FUZZ_ROUNDS` says.
 pub fn rounds() -> u64 {
     std::env::var("FUZZ_ROUNDS")
@@ -117,12 +124,9 @@ fn redis_answers_random_commands_on_sketches_and_places_alike() {
     compare(&mut redis, PLACES, Scene::new);
 }
 
-/// With `REDIS_SERVER` naming one that is new enough.
 #[test]
-#[ignore = "starts a redis-server"]
 fn redis_answers_random_commands_of_later_versions_alike() {
-    let mut redis = Redis::start();
-    if redis.is("redis", 8) {
+    if let Some(mut redis) = Redis::start_pinned("redis-8") {
         compare(&mut redis, LATER, Scene::new);
     }
 }
@@ -165,6 +169,7 @@ fn redis_answers_random_commands_on_streams_alike() {
 
 /// Plays random commands here and there, a fresh keyspace for each seed.
 fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
+    let known = redis.differences();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
         let mut rng = Rng::new(seed);
@@ -183,11 +188,14 @@ fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
                 with_args(&words, |args| scene.run(args))
             };
             let (ours, theirs) = (render::reply(&ours), render::reply(&theirs));
-            if !agree(&words[0], &ours, &theirs) {
+            if !agree_apart_from(&known, &words, &ours, &theirs) {
                 let tail = history[history.len().saturating_sub(6)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!("seed {seed}\n    {tail}\n  ours   {ours}\n  redis  {theirs}")
                 });
+                break;
+            }
+            if has_diverged(&words, &ours, &theirs) {
                 break;
             }
         }
@@ -203,6 +211,7 @@ fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
 fn redis_counts_and_sees_changes_alike() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
+    let known = redis.differences();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
         let mut rng = Rng::new(seed);
@@ -224,7 +233,7 @@ fn redis_counts_and_sees_changes_alike() {
             watcher.run_line(&format!("SELECT {}", scene.db));
             watcher.run_line(&format!("WATCH {watched}"));
             let theirs_before = redis_lookups(&mut watcher);
-            with_args(&words, |args| redis.run(args));
+            let their_reply = render::reply(&with_args(&words, |args| redis.run(args)));
             let theirs_after = redis_lookups(&mut watcher);
             watcher.run_line("MULTI");
             let theirs = (
@@ -238,7 +247,16 @@ fn redis_counts_and_sees_changes_alike() {
                 database.version_of(watched.as_bytes(), scene.now_ms)
             };
             let version_before = version(&scene);
-            step(&mut scene, &words);
+            let our_reply = step(&mut scene, &words);
+            if words[0].starts_with("SORT") {
+                let our_reply = render::reply(&our_reply);
+                // Where only one side refuses, lookups and changes differ as a consequence.
+                if our_reply != their_reply
+                    && agree_apart_from(&known, &words, &our_reply, &their_reply)
+                {
+                    break;
+                }
+            }
             let after = lookups(&scene);
             let ours = (
                 version(&scene) != version_before,
@@ -247,7 +265,14 @@ fn redis_counts_and_sees_changes_alike() {
             );
             // Redis says nothing of a string that became longer where each operation failed.
             let is_longer = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
-            if ours != theirs && !is_longer {
+            let subject = format!("lookups of {}", words.join(" "));
+            let is_same = known.agree(
+                &subject,
+                &format!("{ours:?}"),
+                &format!("{theirs:?}"),
+                str::eq,
+            );
+            if !is_same && !is_longer {
                 let tail = history[history.len().saturating_sub(6)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!(

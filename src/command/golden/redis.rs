@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use crate::command::{Category, Flags, Keys, table};
 use crate::config::Config;
 use crate::resp::{Args, Protocol, encode_array_header, encode_bulk};
 use crate::rt::free_port::free_port;
+use crate::rt::skip::skip;
 
+use super::differences::Differences;
 use super::{Scene, Step, render, scripts, steps, words};
 
 /// A `redis-server` of our own with a connection to it; ends with this value.
@@ -18,6 +21,7 @@ pub(crate) struct Redis {
     process: Child,
     port: u16,
     connection: Connection,
+    _directory: tempfile::TempDir,
 }
 
 /// A connection to a `redis-server`.
@@ -26,15 +30,34 @@ pub(crate) struct Connection(BufReader<TcpStream>);
 impl Redis {
     /// Starts one that keeps nothing on disk, on a free port of the loopback.
     pub fn start() -> Redis {
-        let port = free_port();
         let program = std::env::var("REDIS_SERVER").unwrap_or("redis-server".into());
+        Redis::spawn(Path::new(&program))
+    }
+
+    /// Starts a server that `scripts/install` pins by this name. Skips the test where it is missing.
+    pub fn start_pinned(name: &str) -> Option<Redis> {
+        let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/servers");
+        let program = servers.join(name).join("bin/redis-server");
+        if !program.exists() {
+            skip(&format!(
+                "{name} is not installed; scripts/install needs micromamba for it"
+            ));
+            return None;
+        }
+        Some(Redis::spawn(&program))
+    }
+
+    fn spawn(program: &Path) -> Redis {
+        let port = free_port();
+        let directory = tempfile::tempdir().expect("a directory");
         let process = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--appendonly", "no", "--dir", "/tmp"])
+            .args(["--save", "", "--appendonly", "no", "--dir"])
+            .arg(directory.path())
             .stdout(Stdio::null())
             .spawn()
             .expect("redis-server is installed");
-        let stream = (0..200)
+        let stream = (0..3000)
             .find_map(|_| {
                 std::thread::sleep(Duration::from_millis(20));
                 TcpStream::connect(("127.0.0.1", port)).ok()
@@ -43,6 +66,7 @@ impl Redis {
         Redis {
             process,
             port,
+            _directory: directory,
             connection: Connection(BufReader::new(stream)),
         }
     }
@@ -56,6 +80,17 @@ impl Redis {
         let major = found.and_then(|(_, rest)| rest.split('.').next());
         let major = major.and_then(|major| major.parse().ok());
         is_valkey == (name == "valkey") && major.is_some_and(|major: u64| major >= version)
+    }
+
+    /// Where this server is known to differ.
+    pub fn differences(&mut self) -> Differences {
+        if self.is("redis", 8) {
+            Differences::of("redis-8")
+        } else if self.is("valkey", 9) {
+            Differences::of("valkey-9")
+        } else {
+            Differences::default()
+        }
     }
 
     /// Whether it has what a script is about.
@@ -157,6 +192,7 @@ impl Drop for Redis {
 #[ignore = "starts a redis-server"]
 fn redis_plays_the_golden_scripts_alike() {
     let mut redis = Redis::start();
+    let known = redis.differences();
     let mut differing = Vec::new();
     for path in scripts() {
         let script = fs::read_to_string(&path).expect("a script is text");
@@ -187,7 +223,11 @@ fn redis_plays_the_golden_scripts_alike() {
                 }
                 Step::Command { line, comparable } => {
                     let (ours, theirs) = (scene.run_line(line), redis.run_line(line));
-                    if comparable && ours != theirs {
+                    let is_known = || {
+                        let [ours, theirs] = [&ours, &theirs].map(|bytes| render::reply(bytes));
+                        ours != theirs && known.agree(line, &ours, &theirs, str::eq)
+                    };
+                    if comparable && ours != theirs && !is_known() {
                         differing.push(format!(
                             "{}: {line}\n  ours   {}\n  redis  {}",
                             path.display(),
@@ -239,6 +279,7 @@ const EXTENDED: [&str; 3] = ["wait", "zrank", "zrevrank"];
 #[ignore = "starts a redis-server"]
 fn redis_describes_its_commands_alike() {
     let mut redis = Redis::start();
+    let known = redis.differences();
     let mut differing = Vec::new();
     for spec in table()
         .iter()
@@ -273,7 +314,7 @@ fn redis_describes_its_commands_alike() {
             ("categories", words_behind(&info, &range) == categories),
             ("since", docs.contains(&since)),
         ] {
-            if !is_same {
+            if !is_same && !known.lists(&format!("{what} of {}", spec.name)) {
                 differing.push(format!(
                     "{what} of {}: {categories:?}\n  {info}\n  {docs}",
                     spec.name
@@ -288,15 +329,17 @@ fn redis_describes_its_commands_alike() {
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_has_no_setting_that_is_unknown_here() {
-    let reply = Redis::start().run_line("CONFIG GET *");
+    let mut redis = Redis::start();
+    let known = redis.differences();
+    let reply = redis.run_line("CONFIG GET *");
     let lines: Vec<&str> = std::str::from_utf8(&reply).unwrap().split("\r\n").collect();
     let config = Config::default();
     // Behind the count, length and text of each name and of its value.
     let unknown: Vec<&str> = lines[1..]
         .chunks_exact(4)
         .map(|pair| pair[1])
-        .filter(|name| config.get(name).is_empty())
+        .filter(|name| config.get(name).is_empty() != known.lists(&format!("setting {name}")))
         .collect();
-    assert_eq!(unknown, [""; 0]);
+    assert_eq!(unknown, [""; 0], "unknown, or wrongly listed as such");
     assert!(lines.len() > 400);
 }

@@ -146,6 +146,7 @@ fn events_have_their_names_and_classes() {
 #[ignore = "starts a redis-server"]
 fn redis_names_events_alike() {
     let mut redis = Redis::start();
+    let known = redis.differences();
     let is_later = redis.is("redis", 8);
     redis.run_line("CONFIG SET notify-keyspace-events AEnm");
     let mut listener = redis.connect();
@@ -210,7 +211,9 @@ fn redis_names_events_alike() {
                 "BITFIELD" if words.iter().any(|word| word == "FAIL") => continue,
                 _ => {}
             }
-            if ours != theirs {
+            let subject = format!("events of {}", words.join(" "));
+            let shown = [&ours, &theirs].map(|events| format!("{events:?}"));
+            if !known.agree(&subject, &shown[0], &shown[1], str::eq) {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");
                 let names = |events: &[String]| {
                     let names = events.iter().filter_map(|event| event.split(' ').next());

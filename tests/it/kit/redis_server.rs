@@ -11,12 +11,15 @@ use super::{Connection, Entrance, PATIENCE, Value, eventually, free_port};
 pub struct Redis {
     process: Child,
     port: u16,
+    directory: Option<tempfile::TempDir>,
 }
 
 impl Redis {
     /// Starts one that keeps nothing on disk.
     pub fn start() -> Redis {
-        let redis = Redis::spawn(Path::new("/tmp"), &[], |_| {});
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut redis = Redis::spawn(directory.path(), &[], |_| {});
+        redis.directory = Some(directory);
         eventually("redis-server listens", || {
             Connection::open(redis.port, PATIENCE).is_ok()
         });
@@ -72,7 +75,11 @@ impl Redis {
         let process = command
             .spawn()
             .expect("redis-server; scripts/install installs it");
-        Redis { process, port }
+        Redis {
+            process,
+            port,
+            directory: None,
+        }
     }
 
     pub fn port(&self) -> u16 {
