@@ -252,6 +252,13 @@ fn an_application_opens_a_port() {
 fn run_example(name: &str) -> String {
     let features = ["run", "--quiet", "--locked", "--features", "redis"];
     let mut cargo = Command::new(env!("CARGO"));
+    // Cargo sets these for a test. Build scripts of dependencies watch them, and all would be rebuilt.
+    for (name, _) in std::env::vars() {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
     let ran = cargo.args(features).args(["--example", name]).output();
     let ran = ran.unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
