@@ -201,9 +201,18 @@ fn a_dropped_call_harms_nobody() {
     let mut behind = session.execute(["SET", "never", "1"]);
     assert!(poll_once(&mut behind).is_pending());
     drop((endless, session));
+    let session = node.session();
+    let mut endless = session.execute(["WAIT", "1", "0"]);
+    assert!(poll_once(&mut endless).is_pending());
     let mut alone = node.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut alone).is_pending());
-    drop(alone);
+    // Calls are taken in order: once this is answered, the core has the others.
+    node.execute(["PING"]).wait().unwrap();
+    let dropped = [&endless, &alone].map(|call| match &call.stage {
+        call::Stage::Sent(_, pending) => Arc::downgrade(pending),
+        _ => panic!("{call:?} was not sent"),
+    });
+    drop((endless, session, alone));
     let session = node.session();
     for number in 0..3000 {
         let mut call = session.execute(["INCR", "n"]);
@@ -216,14 +225,19 @@ fn a_dropped_call_harms_nobody() {
     let count = session.execute(["GET", "n"]).wait().unwrap();
     assert!(count.as_int().is_none_or(|count| count <= 1000));
     drop(behind);
-    // WAIT would hold a stop up for as long as a stopping core waits.
-    let begun = Instant::now();
+    // A WAIT that the core still held would delay the stop.
+    eventually("the dropped calls are released", || {
+        dropped.iter().all(|call| call.strong_count() == 0)
+    });
     assert_eq!(node.stop().wait(), Ok(()));
-    assert!(
-        begun.elapsed() < Duration::from_millis(1900),
-        "{:?}",
-        begun.elapsed()
-    );
+}
+
+fn eventually(what: &str, mut done: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !done() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "timeout: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 #[test]

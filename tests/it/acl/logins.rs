@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::kit::{Server, Value, Wire, bulk, error, field, integer, ok, on_each, shown};
+use crate::kit::{
+    Connection, PATIENCE, Server, Value, Wire, bulk, error, eventually, field, integer, ok,
+    on_each, shown,
+};
 
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -25,13 +28,6 @@ fn wrong_passwords_are_answered_late_and_hold_up_nobody() {
             // What stands behind it waits as well.
             wire.send("AUTH alice wrong\r\nAUTH alice right\r\nACL WHOAMI\r\n");
         }
-        let longest = (0..200).map(|number| {
-            let begun = Instant::now();
-            assert_eq!(wire.run(&format!("SET a {number}")), ok());
-            begun.elapsed()
-        });
-        let longest = longest.max().expect("some");
-        assert!(longest < Duration::from_millis(400), "{longest:?}");
         for wire in &mut guessing {
             assert_eq!(wire.replies(3), [error(WRONG), ok(), bulk("alice")]);
         }
@@ -45,7 +41,25 @@ fn wrong_passwords_are_answered_late_and_hold_up_nobody() {
         let stats = wire.run("INFO stats").text();
         assert_eq!(field(&stats, "acl_access_denied_auth"), Some("4"));
         assert!(server.said().contains("a wrong password"));
+        eventually("writes overtake a delayed refusal", || {
+            writes_overtake_a_refusal(&server, &mut wire)
+        });
     });
+}
+
+/// Whether writes are answered after a wrong password was counted and before it is answered.
+fn writes_overtake_a_refusal(server: &Server, wire: &mut Wire) -> bool {
+    assert_eq!(wire.run("ACL LOG RESET"), ok());
+    let mut guessing = Connection::open(server.port(), PATIENCE).unwrap();
+    guessing.send(b"AUTH alice wrong\r\n").unwrap();
+    eventually("the attempt is logged", || {
+        !wire.run("ACL LOG").elements().is_empty()
+    });
+    // Keys of every shard, so that the core which delays the refusal takes part.
+    assert_eq!(wire.run("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1"), ok());
+    let is_unanswered = guessing.is_quiet();
+    assert_eq!(guessing.reply().unwrap(), error(WRONG));
+    is_unanswered
 }
 
 #[test]

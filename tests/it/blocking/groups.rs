@@ -106,10 +106,12 @@ fn who_claims_waits_for_what_is_left() {
         let mut quick = waiting(&server, &mut control, &claim("three", 300), 2);
         let reply = quick.reply();
         let waited = begun.elapsed().as_millis();
-        assert!((300..2000).contains(&waited), "{waited} ms");
+        // The server counts in whole milliseconds.
+        assert!(waited + 1 >= 300, "{waited} ms");
         let entry = reply.elements()[0].elements()[1].elements()[0].elements();
         assert_eq!((&entry[0], &entry[3]), (&bulk("1-0"), &integer(1)));
-        assert!((300..2000).contains(&entry[2].int()), "{reply:?}");
+        let idle_ms = 300..=waited as i64 + 1;
+        assert!(idle_ms.contains(&entry[2].int()), "{reply:?}");
         // Who waits for something older is woken by what is new.
         await_blocked(&mut control, 1);
         control.run("XADD s 2 n 2");

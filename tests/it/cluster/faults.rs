@@ -204,11 +204,10 @@ fn suffer(
 #[test]
 #[ignore = "for one who looks at one kind of fault"]
 fn one_kind() {
-    let wanted = std::env::var("QUORATE_FAULT").unwrap_or_default();
-    let all = [&OF_PROCESSES[..], &OF_NETWORK].concat();
-    let Some(fault) = all.into_iter().find(|fault| format!("{fault:?}") == wanted) else {
-        return;
-    };
+    let wanted = std::env::var("QUORATE_FAULT").unwrap_or("MuteLeader".into());
+    let mut all = [&OF_PROCESSES[..], &OF_NETWORK].concat().into_iter();
+    let fault = all.find(|fault| format!("{fault:?}") == wanted);
+    let fault = fault.expect("QUORATE_FAULT names a fault");
     let Some(cluster) = Cluster::apart(3, 1, &SMALL) else {
         return;
     };

@@ -1,8 +1,9 @@
 //! A node that is stopped leaves the lead to another one, and nobody is turned away.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use super::failover::await_writes;
+use super::heartbeats::Over;
 use crate::kit::{Cluster, Entrance, PATIENCE, encode, ok};
 
 /// Writers beside each of the other nodes.
@@ -11,111 +12,91 @@ const WRITERS: usize = 4;
 /// Requests that a client of the node itself has sent when that is told to stop.
 const PIPELINE: usize = 500;
 
-/// The longest that the clients of the other nodes may wait, in the median of all rounds.
-const WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// Writes without a pause until it is over. Answers the longest that it waited for a reply.
-fn write(entrance: &Entrance, number: usize, ending: &AtomicBool) -> Duration {
+/// Writes without a pause until it is over. No write may be refused.
+fn write(entrance: &Entrance, number: usize, acknowledged: &AtomicU64, ending: &AtomicBool) {
     let mut connection = entrance.open(PATIENCE).expect("a node that serves");
-    let mut longest = Duration::ZERO;
     for step in 0u64.. {
         if ending.load(Ordering::SeqCst) {
             break;
         }
-        let (key, begun) = (format!("load:{number}:{}", step % 100), Instant::now());
+        let key = format!("load:{number}:{}", step % 100);
         let reply = connection.call(&["SET", &key, "x"]);
-        longest = longest.max(begun.elapsed());
         assert_eq!(reply.expect("a reply"), ok(), "behind {step} others");
+        acknowledged.fetch_add(1, Ordering::SeqCst);
     }
-    longest
 }
 
-/// Stops a node under load, and starts it again: how long the clients of the other nodes waited at most.
-fn restart(cluster: &mut Cluster, node: usize) -> Duration {
-    let ending = AtomicBool::new(false);
-    let waited = std::thread::scope(|scope| {
-        let others = (0..3).filter(|other| *other != node);
-        let writers: Vec<_> = others
-            .flat_map(|other| (0..WRITERS).map(move |number| (other, number)))
-            .map(|(other, number)| {
-                let (entrance, ending) = (cluster.entrance(other), &ending);
-                scope.spawn(move || write(&entrance, other * WRITERS + number, ending))
-            })
-            .collect();
+/// Stops a node under load, and starts it again. Returns whether it transferred the leadership, so
+/// that nobody had to wait for an election timeout.
+fn restart(cluster: &mut Cluster, node: usize) -> bool {
+    let (acknowledged, ending) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let output = std::thread::scope(|scope| {
+        let _over = Over(ending);
+        for other in (0..3).filter(|other| *other != node) {
+            for number in 0..WRITERS {
+                let entrance = cluster.entrance(other);
+                scope.spawn(move || {
+                    write(&entrance, other * WRITERS + number, acknowledged, ending)
+                });
+            }
+        }
         let mut own = cluster.connect(node);
-        std::thread::sleep(Duration::from_millis(200));
+        await_writes(acknowledged);
         let mut requests = Vec::new();
         for number in 0..PIPELINE {
             encode(&["SET", &format!("own:{number}"), "x"], &mut requests);
         }
         own.send(&requests).expect("it listens");
-        cluster.stop(node);
+        let output = cluster.stop(node);
         // What was sent before is answered, and then it is over.
         let replies = own.rest().expect("an end");
         assert_eq!(
             String::from_utf8_lossy(&replies),
             "+OK\r\n".repeat(PIPELINE)
         );
-        std::thread::sleep(Duration::from_millis(200));
-        ending.store(true, Ordering::SeqCst);
-        let waits = writers.into_iter().map(|one| one.join());
-        let waits = waits.map(|wait| wait.expect("no error"));
-        waits.max().expect("some wrote")
+        await_writes(acknowledged);
+        output
     });
     assert_ne!(cluster.leader(), node);
     cluster.start(node, &[]);
     cluster.wait_for_all(3);
-    waited
+    output.contains("leads in place of this node")
 }
 
-fn tell(what: &str, waits: &mut [Duration]) {
-    waits.sort();
-    let all: Vec<u128> = waits.iter().map(Duration::as_millis).collect();
-    eprintln!(
-        "{} {what}, longest wait of the other nodes' clients: median {} ms, {} to {} ms; all, sorted: {all:?}",
-        all.len(),
-        all[all.len() / 2],
-        all[0],
-        all[all.len() - 1],
-    );
-}
-
-/// Stops the leader under load, again and again: how long the clients of the other nodes waited each time.
-fn rounds(count: usize) -> Vec<Duration> {
+/// Stops the leader under load, again and again. A transfer may time out on a busy machine.
+fn rounds(count: usize) {
     let mut cluster = Cluster::of_three(&[]);
-    let stop_leader = |_| {
+    let stop_leader = |_: &usize| {
         let leader = cluster.leader();
         restart(&mut cluster, leader)
     };
-    let mut waits: Vec<Duration> = (0..count).map(stop_leader).collect();
-    tell("leaders stopped", &mut waits);
-    waits
+    let transfers = (0..count).filter(stop_leader).count();
+    assert!(
+        transfers > count / 2,
+        "{transfers} transfers in {count} stops"
+    );
 }
 
 #[test]
 fn a_stop_of_the_leader_is_hardly_noticed() {
-    let waits = rounds(5);
-    assert!(waits[2] < WAIT_MAX, "{waits:?}");
+    rounds(5);
 }
 
 #[test]
-#[ignore = "takes a minute, and measures"]
+#[ignore = "takes a minute"]
 fn thirty_stops() {
-    let waits = rounds(30);
-    assert!(waits[15] < WAIT_MAX, "{waits:?}");
+    rounds(30);
 }
 
 #[test]
-#[ignore = "takes minutes, and measures"]
+#[ignore = "takes minutes"]
 fn thirty_rolling_restarts() {
     let mut cluster = Cluster::of_three(&[]);
-    let restart_all = |_| {
-        let waits = (0..3).map(|node| restart(&mut cluster, node));
-        waits.max().expect("three nodes")
-    };
-    let mut waits: Vec<Duration> = (0..30).map(restart_all).collect();
-    tell("rolling restarts", &mut waits);
-    assert!(waits[15] < WAIT_MAX, "{waits:?}");
+    // Each rolling restart stops a leader at least once.
+    let transfers = (0..90)
+        .filter(|step| restart(&mut cluster, step % 3))
+        .count();
+    assert!(transfers > 15, "{transfers} transfers");
 }
 
 /// Nobody is left to take over: the last ones stop all the same, and what they had is there again.

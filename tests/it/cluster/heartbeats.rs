@@ -43,7 +43,7 @@ fn load(entrance: Entrance, number: usize, done: &AtomicU64, ending: &AtomicBool
 }
 
 /// Ends the load, also when something fails: nobody is to wait for it forever.
-struct Over<'ending>(&'ending AtomicBool);
+pub(super) struct Over<'ending>(pub &'ending AtomicBool);
 
 impl Drop for Over<'_> {
     fn drop(&mut self) {

@@ -99,8 +99,8 @@ fn a_minority_refuses_and_the_majority_goes_on() {
     cluster.begin(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     assert_eq!(cluster.connect(follower).ask("SET known yes"), ok());
-    for (name, cut_off) in [("the leader", leader), ("a follower", usize::MAX)] {
-        let cut_off = cut_off.min(cluster.follower());
+    for (name, cut_off) in [("the leader", Some(leader)), ("a follower", None)] {
+        let cut_off = cut_off.unwrap_or_else(|| cluster.follower());
         let rest = (cut_off + 1) % 3;
         let mut inside = cluster.connect(cut_off);
         let mut outside = cluster.connect(rest);
