@@ -19,7 +19,11 @@ const ENDINGS: &[&str] = &[".rs", ".md", ".toml", ".py"];
 fn files_named_in_documents_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut places = Vec::new();
-    for (paper, folder) in PAPERS {
+    let pages = std::fs::read_dir(root.join("docs")).unwrap();
+    let pages = pages.map(|page| format!("docs/{}", page.unwrap().file_name().display()));
+    let pages: Vec<String> = pages.filter(|page| page.ends_with(".md")).collect();
+    let pages = pages.iter().map(|page| (page.as_str(), "docs"));
+    for (paper, folder) in PAPERS.iter().copied().chain(pages) {
         let text = std::fs::read_to_string(root.join(paper)).unwrap();
         let starts = [root.to_path_buf(), root.join(folder)];
         let mut is_code = false;
@@ -71,8 +75,8 @@ fn quoted(line: &str) -> impl Iterator<Item = &str> {
 fn linked(line: &str) -> impl Iterator<Item = &str> {
     let targets = line.split("](").skip(1);
     targets
-        .filter_map(|rest| rest.split(')').next())
-        .filter(|target| !target.contains("://") && !target.starts_with('#'))
+        .filter_map(|rest| rest.split([')', '#']).next())
+        .filter(|target| !target.contains("://") && !target.is_empty())
 }
 
 /// Whether a word names a file or folder of the repository: by how it ends, or by the folder in
