@@ -37,6 +37,7 @@ mod pause;
 mod protocol;
 mod pubsub;
 mod reads;
+mod releases;
 mod scripts;
 mod secured;
 mod service;

@@ -1,0 +1,49 @@
+//! Binaries of earlier releases, for long tests.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::RELEASES;
+
+/// The server of a release: `quorate-COMMIT` in the folder that `QUORATE_RELEASE_BINARIES` names, or
+/// else a debug build from the git history, cached in the target directory.
+pub fn binary(commit: &str) -> PathBuf {
+    assert!(RELEASES.contains(&commit), "{commit} is not a release");
+    let name = format!("quorate-{commit}");
+    if let Some(folder) = std::env::var_os("QUORATE_RELEASE_BINARIES") {
+        let path = Path::new(&folder).join(name);
+        assert!(path.is_file(), "{} is missing", path.display());
+        return path;
+    }
+    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("releases");
+    let (source, path) = (cache.join(commit), cache.join(name));
+    fs::create_dir_all(&source).unwrap();
+    let lock = File::create(cache.join("lock")).unwrap();
+    lock.lock().unwrap();
+    if !path.exists() {
+        let (archive, target) = (cache.join("source.tar"), cache.join("target"));
+        let repository = env!("CARGO_MANIFEST_DIR");
+        run(Command::new("git")
+            .args(["-C", repository, "archive", commit, "-o"])
+            .arg(&archive));
+        // Fresh modification times, or cargo would reuse another release's build.
+        run(Command::new("tar")
+            .arg("-xmf")
+            .arg(&archive)
+            .current_dir(&source));
+        run(Command::new(env!("CARGO"))
+            .args(["build", "--locked", "--bin", "quorate", "--target-dir"])
+            .arg(&target)
+            .current_dir(&source));
+        fs::rename(target.join("debug/quorate"), &path).unwrap();
+    }
+    path
+}
+
+pub(super) fn run(command: &mut Command) {
+    let output = command.output();
+    let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}:\n{errors}");
+}

@@ -1,0 +1,9 @@
+//! Compatibility with every release: its data opens, and its programs keep working.
+
+mod binary;
+mod rolling;
+
+pub use binary::binary;
+
+/// The released commits, oldest first.
+pub const RELEASES: [&str; 2] = ["1d47c92", "1286908"];

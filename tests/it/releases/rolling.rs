@@ -1,0 +1,175 @@
+//! A rolling upgrade from release 1286908 under load, with rollbacks.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use super::binary;
+use crate::kit::{
+    Connection, Node, PATIENCE, PEER_OFFSET, SMALL, Value, bulk, eventually, field, free_port, ok,
+    program,
+};
+
+/// Three nodes on the loopback, each with a binary of its own.
+struct MixedCluster {
+    nodes: [Option<Node>; 3],
+    ports: [u16; 3],
+    home: TempDir,
+    /// Acknowledged writes through each node. Dropping this stops the clients.
+    progress: Arc<[AtomicUsize; 3]>,
+}
+
+impl MixedCluster {
+    fn start(&mut self, node: usize, binary: &Path) {
+        let port = self.ports[node];
+        let is_free = |port| TcpStream::connect(("127.0.0.1", port)).is_err();
+        eventually("free ports", || {
+            is_free(port) && is_free(port + PEER_OFFSET)
+        });
+        let peers = self.ports.map(|port| format!("127.0.0.1:{port}")).join(",");
+        let (cores, backend) = [(1, "segment"), (2, "fjall"), (3, "segment")][node];
+        let line = format!(
+            "--port {port} --cluster-peers {peers} --expect 3 --cluster-secret rolling \
+             --cores {cores} --log-backend {backend}"
+        );
+        let args: Vec<&str> = line.split(' ').chain(SMALL).collect();
+        let directory = self.home.path().join(node.to_string());
+        self.nodes[node] = Some(Node::start_prepared(binary, &directory, &args, |_| {}));
+    }
+
+    fn ask(&self, node: usize, line: &str) -> Option<Value> {
+        let mut connection = Connection::open(self.ports[node], PATIENCE).ok()?;
+        connection.call(&line.split(' ').collect::<Vec<_>>()).ok()
+    }
+
+    fn info(&self, node: usize, name: &str) -> Option<String> {
+        field(&self.ask(node, "INFO raft")?.text(), name).map(String::from)
+    }
+
+    fn number(&self, node: usize, name: &str) -> u64 {
+        self.info(node, name)
+            .map_or(0, |text| text.parse().unwrap())
+    }
+
+    fn running(&self) -> impl Iterator<Item = usize> {
+        (0..3).filter(|node| self.nodes[*node].is_some())
+    }
+
+    fn await_writes(&self) {
+        for node in self.running() {
+            let count = || self.progress[node].load(Ordering::Relaxed);
+            let before = count();
+            eventually("acknowledged writes", || count() >= before + 50);
+        }
+    }
+
+    /// Restarts a node with another binary once it needs a snapshot, then makes it the leader.
+    fn replace(&mut self, node: usize, binary: &Path) {
+        let output = self.nodes[node].take().unwrap().stop();
+        assert!(!output.contains("do not hold the same"), "{output}");
+        self.await_writes();
+        for other in self.running() {
+            let applied = self.number(other, "raft_applied_index");
+            eventually("a purged log", || {
+                self.number(other, "raft_purged_index") > applied
+            });
+        }
+        self.start(node, binary);
+        eventually("a snapshot", || {
+            self.number(node, "raft_snapshots_taken") > 0
+        });
+        self.await_writes();
+        let id = self.info(node, "raft_node_id").unwrap();
+        eventually("a leadership transfer", || {
+            self.ask(node, &format!("RAFT TRANSFER {id}"));
+            self.info(node, "raft_role").as_deref() == Some("leader")
+        });
+        self.await_writes();
+    }
+
+    /// Starts a client that appends ascending numbers to a list, and returns the acknowledged ones.
+    fn load(&self, node: usize) -> std::thread::JoinHandle<Vec<u64>> {
+        let (port, progress) = (self.ports[node], Arc::downgrade(&self.progress));
+        std::thread::spawn(move || {
+            let (mut acknowledged, mut connection) = (Vec::new(), None);
+            for number in (0u64..).take_while(|_| progress.strong_count() > 0) {
+                std::thread::sleep(Duration::from_millis(2));
+                let open = || Connection::open(port, PATIENCE).ok();
+                let Some(mut client) = connection.take().or_else(open) else {
+                    continue;
+                };
+                let Ok(replies) = client.pipeline(&[
+                    format!("RPUSH list:{node} {number}"),
+                    format!("SET filler:{} {}", number % 16, "x".repeat(4000)),
+                    format!("SADD set {node}:{number} {number}"),
+                    "SPOP set".to_string(),
+                ]) else {
+                    continue;
+                };
+                if let (Value::Int(_), Some(progress)) = (&replies[0], progress.upgrade()) {
+                    acknowledged.push(number);
+                    progress[node].fetch_add(1, Ordering::Relaxed);
+                }
+                connection = Some(client);
+            }
+            acknowledged
+        })
+    }
+}
+
+#[test]
+#[ignore = "long: builds release 1286908"]
+fn a_rolling_upgrade_with_rollbacks_keeps_every_write() {
+    let (old, new) = (&*binary("1286908"), program());
+    let mut cluster = MixedCluster {
+        nodes: [None, None, None],
+        ports: [(); 3].map(|()| free_port()),
+        home: tempfile::tempdir().unwrap(),
+        progress: Arc::default(),
+    };
+    (0..3).for_each(|node| cluster.start(node, old));
+    let clients = [0, 1, 2].map(|node| cluster.load(node));
+    cluster.await_writes();
+    cluster.replace(0, new);
+
+    // Nodes of 1286908 cannot read this payload of 1d47c92, and must get the value anyway.
+    let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
+    let restore = [&b"RESTORE"[..], b"restored", b"0", payload, b"REPLACE"];
+    let mut client = Connection::open(cluster.ports[0], PATIENCE).unwrap();
+    eventually("RESTORE", || client.call(&restore).unwrap() == ok());
+    eventually("its value", || {
+        cluster.ask(2, "GET restored") == Some(bulk("v"))
+    });
+
+    for (node, binary) in [(1, new), (1, old), (0, old), (0, new), (1, new), (2, new)] {
+        cluster.replace(node, binary);
+    }
+    cluster.progress = Arc::default();
+    for (list, client) in clients.into_iter().enumerate() {
+        let acknowledged = client.join().unwrap();
+        eprintln!("client {list}: {} acknowledged writes", acknowledged.len());
+        for node in 0..3 {
+            let found = cluster
+                .ask(node, &format!("LRANGE list:{list} 0 -1"))
+                .unwrap();
+            let found = found
+                .elements()
+                .iter()
+                .map(|one| one.text().parse().unwrap());
+            let found: Vec<u64> = found.collect();
+            assert!(found.is_sorted_by(|a, b| a < b), "duplicate or reordered");
+            let lost = acknowledged
+                .iter()
+                .find(|one| found.binary_search(one).is_err());
+            assert_eq!(lost, None, "list {list} on node {node}");
+        }
+    }
+    eventually("equal digests", || {
+        let [a, b, c] = [0, 1, 2].map(|node| cluster.ask(node, "DEBUG DIGEST"));
+        matches!(a, Some(Value::Simple(_))) && a == b && b == c
+    });
+}
