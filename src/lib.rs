@@ -160,6 +160,7 @@ pub mod slot;
 pub mod acl;
 pub mod config;
 pub mod database;
+pub mod legacy;
 pub mod metrics;
 pub mod resp;
 pub mod rt;

@@ -1,13 +1,16 @@
 //! Which builds can read a data directory: a file in it, [`FILE`], holds the cluster's version in
 //! digits. It is read before all else, so that no build meets files of a layout that it does not
-//! know.
+//! know. A directory of release 1d47c92 gets the file once its legacy log entries are purged.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
 use crate::error::Fatal;
+use crate::legacy;
+use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::log::directory::sync;
+use crate::log::meta::Meta;
 
 use super::version;
 
@@ -27,11 +30,7 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
         Ok(text) => text.trim().parse().ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if DATA.iter().any(|name| directory.join(name).exists()) {
-                return Err(Fatal::Setup(format!(
-                    "{} was written by a build from before the first release, or its file \
-                     `{FILE}` is missing: put that back, or start with an empty directory",
-                    directory.display()
-                )));
+                return check_legacy(directory);
             }
             let written = raise(directory, version::FIRST);
             return written.map_err(|error| Fatal::io("writing", path, error));
@@ -43,6 +42,19 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
         return Err(Fatal::Corrupt { what });
     };
     version::check(said).map_err(|why| Fatal::Setup(format!("{}: {why}", directory.display())))
+}
+
+/// Accepts a directory without the file only if release 1d47c92 created it.
+fn check_legacy(directory: &Path) -> Result<(), Fatal> {
+    let meta = Meta::open(&directory.join("meta"))?;
+    let is_legacy = |vote: Vec<u8>| legacy::raft::vote(&vote).is_some();
+    if meta.get(LOG_END_KEY).is_some() || meta.get(VOTE_KEY).is_none_or(is_legacy) {
+        return Ok(());
+    }
+    Err(Fatal::Setup(format!(
+        "{} is missing: restore it, or start with an empty directory",
+        directory.join(FILE).display()
+    )))
 }
 
 /// Notes that the cluster's version has risen: older builds are kept out from here on. Durable when

@@ -29,8 +29,14 @@
 //! 5. A new kind of row in the catalog is a new [`Table`]; a new setting of the cluster is a line in
 //!    `settings.rs`.
 //!
-//! What is older than the version before can go then: who comes from there upgrades by the version
-//! between.
+//! # Released data always opens
+//! - A directory or `DUMP` payload of any release opens in every later one, with no release in between.
+//! - No reader is removed. When a layout is no longer written, its reader moves to [`crate::legacy`].
+//! - A log entry replays to the result it had, even if that was a bug or an error. The old branch of
+//!   rule 3 therefore stays, and a new option of an existing command needs one too.
+//! - A migration is automatic and survives `kill -9` at any point.
+//! - No released command, setting, HTTP route or embedding API is removed.
+//! - Each release adds its fixtures to `tests/releases/`. They are never edited.
 //!
 //! Not done here: who proposes a change, and when (`node/`).
 

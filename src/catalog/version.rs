@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 /// The first one.
 pub const FIRST: u16 = 1;
 
-/// The newest that this build speaks. It speaks the one before it as well, where there is one.
+/// The newest that this build speaks. It speaks every earlier one as well.
 pub const NEWEST: u16 = 1;
 
 /// What to do where a version is too high.

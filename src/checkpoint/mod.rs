@@ -48,6 +48,8 @@ mod merge;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod meta;
 #[cfg(not(feature = "sim"))]
+mod migration;
+#[cfg(not(feature = "sim"))]
 mod piece;
 #[cfg(not(feature = "sim"))]
 mod press;

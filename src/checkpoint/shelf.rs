@@ -13,10 +13,11 @@ use crate::error::Fatal;
 use crate::limits::CHECKPOINT_LAYERS_MAX;
 
 use super::meta::{CheckpointMeta, Layer, Origin, image_name};
+use super::migration::migrate;
 use super::press::Pressed;
 
-const MANIFEST: &str = "manifest";
-const NEWEST: &str = "newest";
+pub(super) const MANIFEST: &str = "manifest";
+pub(super) const NEWEST: &str = "newest";
 
 /// The row that [`outrun`] writes.
 const OUTRUN: &str = "outrun";
@@ -98,6 +99,7 @@ impl Shelf {
             return Ok(database.clone());
         }
         let database = open_database(&self.dir)?;
+        database::guarded(&self.dir, || migrate(&self.dir, &database))?;
         let newest = database::guarded(&self.dir, || read_manifest(&self.dir, &database))?;
         outrun(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
         *self.lock_newest() = newest;
@@ -189,7 +191,7 @@ impl Shelf {
 }
 
 /// Rows are only ever read in order, and seldom: no filters, and runs stay as they are.
-fn image_options() -> KeyspaceCreateOptions {
+pub(super) fn image_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .expect_point_read_hits(true)
         .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(u8::MAX)))
@@ -202,7 +204,7 @@ fn image_options() -> KeyspaceCreateOptions {
 /// opening counts on from the numbers in the keyspaces alone. What it removed since the last write
 /// into one that stays has a higher number then; the next keyspace gets the number, and the
 /// identity, of the removed one, is hidden by its tombstone, and is gone at the next opening.
-fn outrun(database: &Database) -> io::Result<()> {
+pub(super) fn outrun(database: &Database) -> io::Result<()> {
     let manifest = database
         .keyspace(MANIFEST, KeyspaceCreateOptions::default)
         .map_err(io_error)?;
@@ -214,7 +216,7 @@ fn outrun(database: &Database) -> io::Result<()> {
 
 /// Syncs what was written, then has it moved from the journal into tables: those are what a start
 /// reads, and a journal that is damaged loses its tail silently.
-fn settle(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
+pub(super) fn settle(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
     database.persist(PersistMode::SyncAll).map_err(io_error)?;
     keyspace.rotate_memtable().map_err(io_error)?;
     while keyspace.sealed_memtable_count() > 0 {

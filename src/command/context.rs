@@ -65,6 +65,8 @@ pub struct Context<'c> {
     pub resp3: bool,
     /// Whether memory was full when the command was taken: what a script calls may take no more.
     pub is_memory_full: bool,
+    /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::legacy`]).
+    pub is_legacy: bool,
     /// Whether this node took the command from its client. Every replica runs a script; what it
     /// publishes leaves from here alone, and so once.
     pub publishes: bool,
@@ -101,7 +103,7 @@ impl Context<'_> {
     #[inline]
     pub fn gate_of(&mut self, db: usize) -> Gate<'_> {
         let database = self.keyspace.db_mut(db);
-        Gate::new(database, self.outlet, db, self.keys_ms, self.version)
+        Gate::new(database, self.outlet, db, self.keys_ms, self.version).legacy(self.is_legacy)
     }
 
     /// Whether a server has sent this that the cluster follows.
@@ -129,7 +131,10 @@ impl Context<'_> {
 
     /// Randomness for this command alone, which may be drawn from while the keyspace is read.
     pub fn draws(&mut self) -> Rng {
-        Rng::new(self.rng.number())
+        match self.is_legacy {
+            true => self.rng.clone(),
+            false => Rng::new(self.rng.number()),
+        }
     }
 
     /// The entry of a key that is there, for a read.

@@ -15,6 +15,7 @@ use crate::value::{Own, OwnType};
 
 use super::calls::{Allowed, Calls, Inner};
 use super::context::{Context, Rng};
+use super::keys::{RESTORE_IDS, write_restore};
 use super::missing::missing;
 use super::mutation;
 use super::spec::{Flags, Group, Keys, Outcome, Reach, Route, Spec};
@@ -134,6 +135,7 @@ fn write_own(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) 
 #[inline]
 pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     match id.checked_sub(FIRST) {
+        None if RESTORE_IDS.contains(&id) => write_restore(out, id, slot, db, args),
         None => mutation::write(out, id, slot, db, args),
         Some(at) => write_own(out, ALL[usize::from(at)].spec, slot, db, args),
     }

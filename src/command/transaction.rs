@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::acl::User;
 use crate::catalog::{Catalog, version};
+use crate::legacy::FIXED_REPLY;
 use crate::resp::{Args, Error, Reply, Span};
 use crate::session::Watched;
 use crate::value::ImageReader;
@@ -200,7 +201,10 @@ pub fn run_transaction(
     each_watched(args.get(1), |db, key, version| {
         unchanged &= context.at(key, |context| {
             let database = context.keyspace.db(db as usize);
-            database.version_of(key, context.now_ms) == version
+            match context.is_legacy {
+                true => database.legacy_version_of(key, context.now_ms) == version,
+                false => database.version_of(key, context.now_ms) == version,
+            }
         });
     });
     if !unchanged {
@@ -213,6 +217,11 @@ pub fn run_transaction(
             Some((spec, db, args)) => {
                 context.user = bound_to(queued, context.latest_catalog());
                 run(context, spec, db, args)
+            }
+            None if mutation::head(queued).is_some_and(|head| head.id == FIXED_REPLY) => {
+                // No client waits for the reply, but later commands depend on the draw.
+                context.rng.number();
+                Reply::Ok
             }
             None => Reply::Error(Error::fixed("ERR unreadable command in a transaction")),
         });

@@ -305,6 +305,7 @@ impl Replica {
             shards: self.place.1,
             resp3: request.resp3,
             is_memory_full: request.is_memory_full,
+            is_legacy: false,
             publishes: true,
         };
         let mut ear = Ear {

@@ -284,6 +284,14 @@ impl Database {
         }
     }
 
+    /// [`Database::version_of`] in release 1d47c92, where an expired key ignored its slot's tombstone.
+    pub fn legacy_version_of(&self, key: &[u8], now_ms: u64) -> u64 {
+        match self.table.get(self.table.hash(key), key) {
+            Some(entry) if entry.is_expired(now_ms) => fallen_due(entry.version()),
+            _ => self.version_of(key, now_ms),
+        }
+    }
+
     /// Keys that are past their expiry at `now_ms`, as far as `looks` looks bring them: 0 are left
     /// where there may be more. One that is still there a while later comes again: its removal may
     /// have been refused.

@@ -28,6 +28,7 @@ pub struct Gate<'g> {
     now_ms: u64,
     /// The mutation's place in the log.
     version: u64,
+    is_legacy: bool,
 }
 
 /// A key that is there, for looking at and changing.
@@ -74,7 +75,14 @@ impl<'g> Gate<'g> {
             db: db as u8,
             now_ms,
             version,
+            is_legacy: false,
         }
+    }
+
+    /// Sets whether key versions change as in release 1d47c92 ([`crate::legacy`]).
+    #[inline]
+    pub fn legacy(self, is_legacy: bool) -> Self {
+        Gate { is_legacy, ..self }
     }
 
     /// The entry of `key`. Removes it when it is past its expiry. O(1).
@@ -211,7 +219,7 @@ impl<'g> Gate<'g> {
             return false;
         };
         let before_ms = entry.expires_at_ms();
-        if expires_at_ms == 0 && before_ms == 0 {
+        if expires_at_ms == 0 && before_ms == 0 && !self.is_legacy {
             return true;
         }
         let opened = self.database.open(hash, key, self.version, self.now_ms);
@@ -252,7 +260,10 @@ impl<'g> Gate<'g> {
         self.database.changes.note_removal(key);
         let tombstones = &mut self.database.tombstones;
         if entry.look().is_expired(self.now_ms) {
-            tombstones.merge(slot_of(key), fallen_due(entry.look().version()));
+            match self.is_legacy {
+                true => tombstones.note(slot_of(key), self.version),
+                false => tombstones.merge(slot_of(key), fallen_due(entry.look().version())),
+            }
             self.outlet.note(Event::Expired, self.db, key);
             return None;
         }

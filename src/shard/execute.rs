@@ -98,6 +98,8 @@ pub(super) struct Command<'d> {
     pub now_ms: u64,
     pub seed: u64,
     pub version: u64,
+    /// See [`Context::is_legacy`].
+    pub is_legacy: bool,
 }
 
 /// What a command has at hand beside its keyspace.
@@ -182,6 +184,7 @@ impl Command<'_> {
                 .caller
                 .is_some_and(|caller| caller.protocol == Protocol::Resp3),
             is_memory_full: self.head.is_memory_full,
+            is_legacy: self.is_legacy,
             publishes: self.caller.is_some(),
         }
     }

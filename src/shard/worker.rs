@@ -274,6 +274,7 @@ impl Shard {
             id: (0, 0),
             now_ms,
             seed: 0,
+            is_legacy: false,
             version: 0,
         };
         self.execute(&command, &mut [], host);
@@ -341,6 +342,7 @@ impl Shard {
             shards: self.shards,
             resp3,
             is_memory_full: false,
+            is_legacy: false,
             publishes: true,
         }
     }
@@ -443,6 +445,7 @@ impl Shard {
                     local,
                     id: (delivery.id, self.cursor.ordinal),
                     now_ms: delivery.now_ms,
+                    is_legacy: crate::legacy::raft::is_entry(&delivery.payload),
                     seed: delivery.seed ^ u64::from(self.cursor.writes) << 32,
                     version: delivery.index << 24 | u64::from(self.cursor.writes & 0xFF_FFFF),
                 };

@@ -13,6 +13,7 @@ const RANKS: &[(&str, u32)] = &[
     ("acl", 1),
     ("config", 1),
     ("database", 1),
+    ("legacy", 1),
     ("metrics", 1),
     ("resp", 1),
     ("rt", 1),

@@ -183,6 +183,8 @@ fn bitop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     // One source of another operation is copied as it is.
     if args.is(1, "not") {
         result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    } else if context.is_legacy && sources.len() == 1 && args.is(1, "xor") {
+        result.fill(0);
     }
     for source in &sources[1..] {
         let (common, beyond) = result.split_at_mut(source.len());

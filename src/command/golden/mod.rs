@@ -126,6 +126,7 @@ impl Scene {
             shards: self.shards,
             resp3: self.protocol == Protocol::Resp3,
             is_memory_full: false,
+            is_legacy: false,
             publishes: true,
         };
         let reply = match command(args) {

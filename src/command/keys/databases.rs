@@ -48,6 +48,12 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     {
         return Err(OTHER_KIND);
     }
-    context.keyspace.swap(a, b, context.version, context.outlet);
+    // Version 0 aborts no WATCH.
+    let version = if context.is_legacy {
+        0
+    } else {
+        context.version
+    };
+    context.keyspace.swap(a, b, version, context.outlet);
     Ok(Reply::Ok)
 }

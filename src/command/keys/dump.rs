@@ -1,11 +1,16 @@
 //! `DUMP` and `RESTORE`, in Redis' own format (`rdb/`): what one of the two servers gives, the other takes.
 
+use crate::legacy;
 use crate::rdb::{Form, read_value, seal, unseal, version_of, why_not_own, write_value};
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{EncodingLimits, Value, ValueRef};
+use crate::value::{EncodingLimits, ImageReader, Value, ValueRef};
 
 use super::super::context::Context;
+use super::super::mutation;
 use super::super::spec::Outcome;
+
+const BAD_FOOTER: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
+const BAD_FORMAT: Error = Error::fixed("ERR Bad data format");
 
 pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.entry(args.get(1));
@@ -24,14 +29,38 @@ pub fn dumped(value: ValueRef<'_>) -> Vec<u8> {
 }
 
 fn undump(dump: &[u8], limits: &EncodingLimits) -> Result<Value, Error> {
-    let (content, dialect) = unseal(dump).ok_or(Error::fixed(
-        "ERR DUMP payload version or checksum are wrong",
-    ))?;
+    let (content, dialect) = unseal(dump).ok_or(BAD_FOOTER)?;
     let value = read_value(content, dialect, limits);
     value.ok_or_else(|| match why_not_own(content) {
         Some(why) => Error::new(format!("ERR {why}")),
-        None => Error::fixed("ERR Bad data format"),
+        None => BAD_FORMAT,
     })
+}
+
+fn undump_legacy(dump: &[u8]) -> Result<Value, Error> {
+    let image = legacy::dump::unseal(dump).ok_or(BAD_FOOTER)?;
+    if !legacy::dump::has_known_type(image) {
+        return Err(BAD_FORMAT);
+    }
+    let mut reader = ImageReader::new(image);
+    let value = Value::read_image(&mut reader).ok();
+    let is_whole = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
+    value.filter(is_whole).ok_or(BAD_FORMAT)
+}
+
+/// As [`mutation::write`] for a client's `RESTORE`, with a legacy payload converted to RDB.
+///
+/// The handler cannot accept such a payload instead: release 1286908 logged and rejected it, so its
+/// entries, and its nodes during a rolling upgrade, would get another result.
+#[cold]
+pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
+    let Some(Ok(value)) = args.at(3).map(undump_legacy) else {
+        return mutation::write(out, id, slot, db, args);
+    };
+    let payload = dumped(value.view());
+    let mut arguments: Vec<&[u8]> = args.iter_from(1).collect();
+    arguments[2] = &payload;
+    mutation::write_slices(out, id, slot, db, &arguments);
 }
 
 struct Options {
@@ -88,7 +117,10 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let ttl_ms = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
     let ttl_ms =
         u64::try_from(ttl_ms).map_err(|_| Error::fixed("ERR Invalid TTL value, must be >= 0"))?;
-    let value = undump(args.get(3), context.catalog.encodings())?;
+    let value = match context.is_legacy {
+        true => undump_legacy(args.get(3))?,
+        false => undump(args.get(3), context.catalog.encodings())?,
+    };
     let expires_at_ms = match ttl_ms {
         0 => 0,
         _ if options.is_absolute => ttl_ms,

@@ -17,10 +17,10 @@ mod scan;
 mod sort;
 mod specs;
 
-pub(super) use dump::dumped;
+pub(super) use dump::{dumped, write_restore};
 pub use scan::cursor_shard;
-pub(super) use specs::SPECS;
 pub use specs::{EVICT, EXPIRE, TOUCH};
+pub(super) use specs::{RESTORE_IDS, SPECS};
 
 use crate::resp::{Args, Reply};
 

@@ -135,6 +135,14 @@ pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let Some(destination) = options.store else {
         return Ok(Reply::Array(sorted(context, args.get(1), &options)?));
     };
+    if context.is_legacy
+        && (options.by.is_some_and(|by| by.contains(&b'*'))
+            || options.gets.iter().any(|get| *get != b"#"))
+    {
+        return Err(Error::fixed(
+            "ERR SORT cannot STORE with BY or GET patterns",
+        ));
+    }
     let mut list = List::default();
     for reply in sorted(context, args.get(1), &options)? {
         match reply {

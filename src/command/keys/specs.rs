@@ -25,6 +25,9 @@ pub const EVICT: u16 = 98;
 /// Id of `__touch`, by which a follower tells what its clients have read.
 pub const TOUCH: u16 = 97;
 
+/// Ids of `RESTORE` and `RESTORE-ASKING`.
+pub const RESTORE_IDS: [u16; 2] = [74, 85];
+
 const ALL: Keys = keys(1, -1);
 const TWO: Keys = keys(1, 2);
 pub(super) const SECOND: Keys = keys(2, 2);
@@ -42,7 +45,12 @@ const RESTORE: Spec = Spec {
     since: "2.6.0",
     complexity: "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).",
     summary: "Creates a key from the serialized representation of a value.",
-    ..spec(74, "restore", -4, Flags::WRITE.or(Flags::DENYOOM))
+    ..spec(
+        RESTORE_IDS[0],
+        "restore",
+        -4,
+        Flags::WRITE.or(Flags::DENYOOM),
+    )
 };
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -215,7 +223,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         group: Group::Server,
         category: DANGEROUS,
         summary: "The same, for tools that move keys between the nodes of a Redis Cluster.",
-        id: 85,
+        id: RESTORE_IDS[1],
         name: "restore-asking",
         ..RESTORE
     },

@@ -184,12 +184,16 @@ pub(super) fn transfer<'k>(
     let limits = context.catalog.encodings();
     // A list of one that moves onto itself must not lose its key (and its expiry) in between.
     if source == destination {
+        let is_legacy = context.is_legacy;
         let Some(mut list) = context.change::<List>(source)? else {
             return Ok(Reply::Null);
         };
         let Some(text) = from.pop(&mut list) else {
             return Ok(Reply::Null);
         };
+        if is_legacy {
+            list.settle(limits);
+        }
         to.push(&mut list, &text.as_bytes());
         list.settle(limits);
         return Ok(owned(text));

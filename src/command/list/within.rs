@@ -42,7 +42,14 @@ pub(super) fn lset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let list = context.peek::<List>(key)?.ok_or(Error::NO_SUCH_KEY)?;
     let index = place(integer(args.get(2))?, list.len()).ok_or(Error::OUT_OF_RANGE)?;
     let limits = context.catalog.encodings();
+    let is_legacy = context.is_legacy;
     if let Some(mut list) = context.change::<List>(key)? {
+        if is_legacy {
+            // The old and the new element both counted toward the encoding.
+            list.push_back(args.get(3));
+            list.settle(limits);
+            list.pop_back();
+        }
         list.set(index, args.get(3));
         list.settle(limits);
     }
@@ -107,6 +114,9 @@ pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         return Ok(Reply::Ok);
     };
     let kept = slice(start, end, list.len());
+    if context.is_legacy && kept.len() == list.len() {
+        return Ok(Reply::Ok);
+    }
     let limits = context.catalog.encodings();
     if kept.is_empty() {
         context.remove(key);

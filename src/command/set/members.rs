@@ -21,7 +21,10 @@ pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         let added = members.filter(|member| set.insert(member, limits)).count();
         return Ok(Reply::count(added));
     }
-    let mut set = Set::expecting(args.len() - 2, args.get(2), limits);
+    let mut set = match context.is_legacy {
+        true => Set::default(),
+        false => Set::expecting(args.len() - 2, args.get(2), limits),
+    };
     let added = members.filter(|member| set.insert(member, limits)).count();
     context.set(key, set.into_value(), 0);
     Ok(Reply::count(added))

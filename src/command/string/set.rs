@@ -69,6 +69,9 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     }
     let key = args.get(1);
     let options = Options::parse(args, 3, true)?;
+    if context.is_legacy && options.only_equal.is_some() {
+        return Err(Error::SYNTAX);
+    }
     let now_ms = context.now_ms;
     let mut expires_at_ms = match options.expiry {
         Some((unit, time)) => expiry_at(time, unit, now_ms, "set")?,

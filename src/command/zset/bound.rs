@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::command::argument::slice;
+use crate::legacy::zset::{Leaves, MEMBERS_MAX};
 use crate::resp::{Error, parse_double};
 use crate::value::SortedSet;
 
@@ -59,7 +60,7 @@ impl<'a> Bounds<'a> {
 
     /// The ranks within the bounds, counted from the lowest member. `reverse` matters to bounds
     /// that are ranks: those count from the highest then. O(log n).
-    pub(super) fn ranks(self, set: &SortedSet, reverse: bool) -> Range<usize> {
+    pub(super) fn ranks(self, set: &SortedSet, reverse: bool, is_legacy: bool) -> Range<usize> {
         let (start, end) = match self {
             Bounds::Rank(first, last) => {
                 let len = set.len();
@@ -73,6 +74,13 @@ impl<'a> Bounds<'a> {
                 set.partition_point(|_, score| min.is_above(score)),
                 set.partition_point(|_, score| !max.is_below(score)),
             ),
+            Bounds::Lex(min, max) if is_legacy && set.len() <= MEMBERS_MAX => {
+                let leaves = Leaves::new(set.iter());
+                (
+                    leaves.partition_point(|member| min.is_above(member)),
+                    leaves.partition_point(|member| !max.is_below(member)),
+                )
+            }
             Bounds::Lex(min, max) => (
                 set.partition_point(|member, _| min.is_above(member)),
                 set.partition_point(|member, _| !max.is_below(member)),

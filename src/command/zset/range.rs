@@ -83,8 +83,8 @@ impl<'a> Query<'a> {
     }
 
     /// The ranks asked for, from the lowest member on.
-    fn ranks(&self, set: &SortedSet) -> Range<usize> {
-        let mut ranks = self.bounds.ranks(set, self.reverse);
+    fn ranks(&self, set: &SortedSet, is_legacy: bool) -> Range<usize> {
+        let mut ranks = self.bounds.ranks(set, self.reverse, is_legacy);
         let Some((offset, count)) = self.limit else {
             return ranks;
         };
@@ -144,7 +144,7 @@ fn answer<'k>(context: &'k mut Context<'_>, args: Args<'_>, fixed: Fixed) -> Out
     let Some(set) = context.read::<SortedSet>(query.key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let ranks = query.ranks(set);
+    let ranks = query.ranks(set, context.is_legacy);
     let mut pairs = Pairs::new(query.with_scores, resp3, ranks.len());
     let members = set.range(ranks.start, ranks.end);
     if query.reverse {
@@ -166,7 +166,7 @@ pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     if let Some(set) = context.read::<SortedSet>(query.key)? {
-        let ranks = query.ranks(set);
+        let ranks = query.ranks(set, context.is_legacy);
         for (member, score) in set.range(ranks.start, ranks.end) {
             result.insert(member, score, limits);
         }
@@ -190,7 +190,7 @@ pub(super) fn zlexcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Out
 
 fn count<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
     let set = context.read::<SortedSet>(key)?;
-    let members = set.map_or(0, |set| bounds.ranks(set, false).len());
+    let members = set.map_or(0, |set| bounds.ranks(set, false, context.is_legacy).len());
     Ok(Reply::count(members))
 }
 
@@ -215,7 +215,7 @@ fn remove<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> O
     let Some(set) = context.peek::<SortedSet>(key)? else {
         return Ok(Reply::Int(0));
     };
-    let ranks = bounds.ranks(set, false);
+    let ranks = bounds.ranks(set, false, context.is_legacy);
     if ranks.len() == set.len() {
         context.remove(key);
     } else if !ranks.is_empty()

@@ -2,7 +2,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version of this layout: 2 |
+//! | 1 | version of this layout: 2, or [`legacy::raft::ENTRY_VERSION`] |
 //! | 8 | the leader's time, Unix ms |
 //! | 8 | the leader's seed |
 //! | 2 | count of parts |
@@ -16,6 +16,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+
+use crate::legacy;
 
 const VERSION: u8 = 2;
 
@@ -104,7 +106,7 @@ pub fn stamps(payload: &[u8]) -> (u64, u64) {
 
 /// The batches of an entry with the places of their commands; `None` where the bytes are no entry.
 pub fn parts(payload: &[u8]) -> Option<Vec<(BatchName, Range<usize>)>> {
-    if *payload.first()? != VERSION {
+    if *payload.first()? != VERSION && !legacy::raft::is_entry(payload) {
         return None;
     }
     let count = u16::from_le_bytes([*payload.get(17)?, *payload.get(18)?]);

@@ -21,6 +21,7 @@ mod joint;
 mod lagging_tests;
 mod leaving;
 mod memory;
+mod migration;
 mod outpour;
 mod pulse;
 mod recover;

@@ -28,6 +28,7 @@ use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, Remains};
 use crate::rt::{self, Doorbell, Parker, Placement, Ring};
 
+use super::migration::migrate;
 use super::start::{Kept, Votes, check_remembered, keep_no_longer, listen, open_log};
 
 /// Shows what a node has that does not run, and who else is there. Where `is_confirmed`, makes it the first
@@ -54,10 +55,11 @@ pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
         let ring = Ring::new(parker).map_err(no_ring)?;
         let recover = async {
             let (log, may_have_lost) = open_log(config, &store)?;
+            let meta = Rc::new(Meta::open(&directory.join("meta"))?);
             let kept = Kept {
-                log,
+                log: migrate(log, &meta, directory).await?,
                 may_have_lost,
-                meta: Rc::new(Meta::open(&directory.join("meta"))?),
+                meta,
                 store,
                 backend: "",
             };

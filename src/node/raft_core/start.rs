@@ -40,6 +40,7 @@ use super::catalog::CatalogKeeper;
 use super::joint::Joint;
 use super::leaving::Leaving;
 use super::memory::MemoryKeeper;
+use super::migration::migrate;
 use super::reports::Reports;
 use super::timed_log::{Clockwork, TimedLog};
 use super::trouble::{self, Condition};
@@ -157,11 +158,11 @@ pub async fn start_raft(
     // Said before anything is opened.
     membership::own_address(config)?;
     let (log, may_have_lost) = open_log(config, &store)?;
-    let meta = Meta::open(&config.dir().join("meta"))?;
+    let meta = Rc::new(Meta::open(&config.dir().join("meta"))?);
     let kept = Kept {
-        log,
+        log: migrate(log, &meta, config.dir()).await?,
         may_have_lost,
-        meta: Rc::new(meta),
+        meta,
         store,
         backend: match config.log_backend() {
             LogBackend::Segment => "segment",

@@ -1,0 +1,110 @@
+//! Legacy votes, memberships and log entries, converted to version 2 of `raft/codec.rs`.
+//!
+//! ```text
+//! vote                1 | term u64 | node u64 | committed u8
+//! membership          1 | configs u16 * (voters u16 * u64) | nodes u16 * (id u64 | length u16 | address)
+//! stored membership   1 | known u8 | term u64 | leader u64 | index u64 | membership
+//! ```
+
+/// Key of the vote in the meta store.
+pub const VOTE_KEY: &str = "vote";
+
+/// Key in the meta store of the first log index that the legacy release did not write on this node.
+pub const LOG_END_KEY: &str = "legacy-log-end";
+
+/// Version byte that tags a legacy entry. On disk it has version 2, like an entry of 1286908.
+pub const ENTRY_VERSION: u8 = 1;
+
+const OLD: u8 = 1;
+const NEW: u8 = 2;
+
+const KIND_NORMAL: u8 = 1;
+const KIND_MEMBERSHIP: u8 = 2;
+
+/// Whether an entry's commands replay with their legacy results.
+#[inline]
+pub fn is_entry(payload: &[u8]) -> bool {
+    payload.first() == Some(&ENTRY_VERSION)
+}
+
+/// Converts a vote; `None` if it is not a legacy one.
+pub fn vote(bytes: &[u8]) -> Option<Vec<u8>> {
+    Some([&[NEW][..], bytes.strip_prefix(&[OLD])?].concat())
+}
+
+/// Converts the payload of a log record. `None` if it needs no change, or is malformed: the current
+/// decoder then rejects it.
+pub fn record(kind: u8, payload: &[u8]) -> Option<Vec<u8>> {
+    match (kind, payload) {
+        (KIND_NORMAL, [2, rest @ ..]) => Some([&[ENTRY_VERSION], rest].concat()),
+        (KIND_MEMBERSHIP, _) => membership(payload),
+        _ => None,
+    }
+}
+
+/// Converts the membership stored with a checkpoint; `None` if it is malformed.
+pub(super) fn stored_membership(bytes: &[u8]) -> Option<Vec<u8>> {
+    if bytes.is_empty() {
+        return Some(Vec::new());
+    }
+    let (log_id, rest) = bytes.strip_prefix(&[OLD])?.split_at_checked(1 + 3 * 8)?;
+    Some([&[NEW][..], log_id, &membership(rest)?].concat())
+}
+
+fn membership(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut copier = Copier {
+        rest: bytes.strip_prefix(&[OLD])?,
+        out: vec![NEW],
+    };
+    for _ in 0..copier.count()? {
+        let voters = copier.count()?;
+        copier.copy(8 * voters)?;
+    }
+    for _ in 0..copier.count()? {
+        copier.copy(8)?;
+        let address_bytes = copier.count()?;
+        copier.copy(address_bytes)?;
+        // An empty zone, and not a witness.
+        copier.out.extend([0, 0, 0]);
+    }
+    copier.rest.is_empty().then_some(copier.out)
+}
+
+/// Copies the fields that both layouts share.
+struct Copier<'a> {
+    rest: &'a [u8],
+    out: Vec<u8>,
+}
+
+impl<'a> Copier<'a> {
+    fn copy(&mut self, bytes: usize) -> Option<&'a [u8]> {
+        let field = self.rest.split_off(..bytes)?;
+        self.out.extend_from_slice(field);
+        Some(field)
+    }
+
+    fn count(&mut self) -> Option<usize> {
+        Some(u16::from_le_bytes(self.copy(2)?.try_into().ok()?).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joint_membership_is_converted_and_a_truncated_one_is_not() {
+        let [a, b] = [7u64, 8].map(u64::to_le_bytes);
+        let encode = |version: u8, tail: &[u8]| {
+            let configs = [&[version, 2, 0, 1, 0][..], &a, &[2, 0], &a, &b].concat();
+            let nodes = [&[2, 0][..], &a, b"\x03\0a:1", tail, &b, b"\x03\0b:2", tail].concat();
+            [configs, nodes].concat()
+        };
+        let (old, new) = (encode(1, &[]), encode(2, &[0; 3]));
+        assert_eq!(membership(&new), None);
+        assert_eq!(membership(&old), Some(new));
+        for length in 0..old.len() {
+            assert_eq!(membership(&old[..length]), None, "{length}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The legacy search in a sorted set.
+//!
+//! A lexicographic range over unequal scores is not contiguous, so its result depends on the path of
+//! the binary search, and with that on the shape of the B+ tree.
+
+const LEAF_MAX: usize = 64;
+
+/// Members up to which the tree has at most two levels.
+pub const MEMBERS_MAX: usize = LEAF_MAX * LEAF_MAX / 2;
+
+/// The leaves that the legacy release built when it inserted or loaded a set's members.
+pub struct Leaves<'a>(Vec<Vec<(f64, &'a [u8])>>);
+
+impl<'a> Leaves<'a> {
+    /// Takes at most [`MEMBERS_MAX`] members, in insertion order.
+    pub fn new(members: impl Iterator<Item = (&'a [u8], f64)>) -> Self {
+        let mut leaves: Vec<Vec<(f64, &[u8])>> = vec![Vec::new()];
+        for (member, score) in members {
+            let item = (score, member);
+            let at = leaves[1..].partition_point(|leaf| leaf[0] <= item);
+            let leaf = &mut leaves[at];
+            leaf.insert(leaf.partition_point(|other| *other < item), item);
+            if leaf.len() > LEAF_MAX {
+                let right = leaf.split_off(leaf.len() / 2);
+                leaves.insert(at + 1, right);
+            }
+        }
+        Leaves(leaves)
+    }
+
+    /// The rank at which the search for the first member without `before` ends.
+    pub fn partition_point(&self, before: impl Fn(&[u8]) -> bool) -> usize {
+        let at = self.0[1..].partition_point(|leaf| before(leaf[0].1));
+        let skipped: usize = self.0[..at].iter().map(Vec::len).sum();
+        skipped + self.0[at].partition_point(|item| before(item.1))
+    }
+}

@@ -1,0 +1,244 @@
+//! Opens a log that starts with legacy records ([`crate::legacy`]).
+//!
+//! The log is not rewritten. The meta store records where the legacy records end, and they are converted
+//! when read. That end is recorded before the vote is converted: the legacy release refuses the new
+//! vote, so it cannot append after the end is final.
+
+use std::cell::Cell;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+
+use crate::catalog::{directory, version};
+use crate::error::Fatal;
+use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
+use crate::legacy::{self, failpoint};
+use crate::log::meta::Meta;
+use crate::log::{Done, Log, Position, Record};
+
+/// Migrates the vote, and wraps `log` if it holds legacy records.
+///
+/// # Errors
+/// If the disk fails. The next start resumes.
+pub(super) async fn migrate(
+    log: Rc<dyn Log>,
+    meta: &Rc<Meta>,
+    dir: &Path,
+) -> Result<Rc<dyn Log>, Fatal> {
+    let failed = |error| Fatal::io("migrating", dir, error);
+    let is_versioned = dir.join(directory::FILE).exists();
+    let vote = meta.get(VOTE_KEY);
+    let converted = vote.as_deref().and_then(legacy::raft::vote);
+    if converted.is_some() || (vote.is_none() && !is_versioned) {
+        tracing::info!("migrating the log of release 1d47c92");
+        failpoint("log-opened");
+        let saved = save_end(meta, index_after(log.last()));
+        saved.await.map_err(failed)?;
+        failpoint("log-end-saved");
+    }
+    if let Some(vote) = converted {
+        meta.put(VOTE_KEY, vote).await.map_err(failed)?;
+        failpoint("vote-saved");
+    }
+    let Some(end) = meta.get(LOG_END_KEY) else {
+        return Ok(log);
+    };
+    let end = end.try_into().map_err(|_| Fatal::Corrupt {
+        what: format!("{}: malformed {LOG_END_KEY}", dir.join("meta").display()),
+    })?;
+    let legacy = LegacyLog {
+        log,
+        meta: meta.clone(),
+        end: Cell::new(u64::from_le_bytes(end)),
+    };
+    // A crash may have taken an unsynced tail, or interrupted a truncation.
+    legacy.shorten(legacy.last()).await.map_err(failed)?;
+    if index_after(legacy.purged()) < legacy.end.get() {
+        return Ok(Rc::new(legacy));
+    }
+    // Not earlier: the missing file keeps out release 1286908, which would replay legacy entries wrongly.
+    if !is_versioned {
+        directory::raise(dir, version::FIRST).map_err(failed)?;
+    }
+    Ok(legacy.log)
+}
+
+fn index_after(position: Option<Position>) -> u64 {
+    position.map_or(0, |position| position.index + 1)
+}
+
+async fn save_end(meta: &Meta, end: u64) -> io::Result<()> {
+    meta.put(LOG_END_KEY, end.to_le_bytes().to_vec()).await
+}
+
+/// A log whose records before index `end` are converted when read.
+struct LegacyLog {
+    log: Rc<dyn Log>,
+    meta: Rc<Meta>,
+    end: Cell<u64>,
+}
+
+impl LegacyLog {
+    /// Records that nothing after `last` is legacy. Must complete before the next append.
+    async fn shorten(&self, last: Option<Position>) -> io::Result<()> {
+        let end = index_after(last);
+        if end < self.end.get() {
+            save_end(&self.meta, end).await?;
+            self.end.set(end);
+        }
+        Ok(())
+    }
+}
+
+impl Log for LegacyLog {
+    fn append(&self, records: Vec<Record>, done: Done) {
+        let is_new = |record: &Record| record.position.index >= self.end.get();
+        assert!(
+            records.first().is_none_or(is_new),
+            "append before the truncation of legacy records completed"
+        );
+        self.log.append(records, done);
+    }
+
+    fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
+        let truncated = self.log.truncate_after(last);
+        Box::pin(async move {
+            truncated.await?;
+            self.shorten(last).await
+        })
+    }
+
+    fn read(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
+        let end = self.end.get();
+        if range.start >= end {
+            return self.log.read(range, bytes_max);
+        }
+        let read = self.log.read(range, bytes_max);
+        Box::pin(async move {
+            let mut records = read.await?;
+            for record in records.iter_mut().filter(|one| one.position.index < end) {
+                if let Some(payload) = legacy::raft::record(record.kind, &record.payload) {
+                    record.payload = payload.into();
+                }
+            }
+            Ok(records)
+        })
+    }
+
+    fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
+        self.log.purge(through)
+    }
+
+    fn last(&self) -> Option<Position> {
+        self.log.last()
+    }
+
+    fn purged(&self) -> Option<Position> {
+        self.log.purged()
+    }
+
+    fn synced(&self) -> u64 {
+        self.log.synced()
+    }
+
+    fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        self.log.sync()
+    }
+
+    fn lacks_room(&self) -> Option<String> {
+        self.log.lacks_room()
+    }
+
+    fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        self.log.close()
+    }
+
+    fn loss_kept(&self) -> io::Result<()> {
+        self.log.loss_kept()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.log.bytes()
+    }
+
+    fn recent_bytes(&self) -> usize {
+        self.log.recent_bytes()
+    }
+
+    fn keep_recent(&self, bytes_max: usize) {
+        self.log.keep_recent(bytes_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{self, Backend, Options};
+    use crate::rt::file::run_test;
+
+    fn position(index: u64) -> Position {
+        Position {
+            term: 1,
+            leader: 1,
+            index,
+        }
+    }
+
+    async fn append(log: &dyn Log, indexes: Range<u64>) {
+        let record = |index| Record {
+            position: position(index),
+            kind: 1,
+            sync: true,
+            payload: vec![2].into(),
+        };
+        log.append(indexes.map(record).collect(), Box::new(Result::unwrap));
+        log.sync().await.unwrap();
+    }
+
+    async fn tags(log: &dyn Log) -> Vec<bool> {
+        let records = log.read(0..9, usize::MAX).await.unwrap();
+        records
+            .iter()
+            .map(|one| legacy::raft::is_entry(&one.payload))
+            .collect()
+    }
+
+    #[test]
+    fn entries_that_replace_a_legacy_tail_are_not_legacy() {
+        run_test(async {
+            let home = tempfile::tempdir().unwrap();
+            let dir = home.path();
+            let opened = log::open(
+                &dir.join("log"),
+                Backend::Fjall,
+                Options::default(),
+                &mut drop,
+            );
+            let (disk, _) = opened.unwrap();
+            let meta = Rc::new(Meta::open(&dir.join("meta")).unwrap());
+            let restart = async || migrate(disk.clone(), &meta, dir).await.unwrap();
+            meta.put(VOTE_KEY, vec![1; 18]).await.unwrap();
+            append(&*disk, 0..3).await;
+
+            let log = restart().await;
+            assert_eq!(tags(&*log).await, [true; 3]);
+            log.truncate_after(Some(position(1))).await.unwrap();
+            append(&*log, 2..4).await;
+            assert_eq!(tags(&*log).await, [true, true, false, false]);
+            assert_eq!(tags(&*restart().await).await, [true, true, false, false]);
+
+            // A crash between a truncation and the update of the meta store.
+            disk.truncate_after(Some(position(0))).await.unwrap();
+            append(&*restart().await, 1..2).await;
+            assert_eq!(tags(&*restart().await).await, [true, false]);
+            disk.close().await.unwrap();
+        });
+    }
+}
