@@ -1,7 +1,12 @@
 //! Compatibility with every release: its data opens, and its programs keep working.
 
 mod binary;
+mod cluster;
+mod data;
+mod fixture;
+mod migration;
 mod rolling;
+mod surface;
 
 pub use binary::binary;
 

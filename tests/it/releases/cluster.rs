@@ -1,0 +1,123 @@
+//! Cluster directories of every release. The nodes keep their addresses, in a network namespace.
+
+use super::RELEASES;
+use super::fixture::{Fixture, write_probe};
+use crate::kit::{Cluster, Connection, Value, bulk, integer, skip};
+
+/// The nodes of the `cluster` fixture. The first also has an uncommitted tail.
+const LAGGING: usize = 0;
+const CHECKPOINTED: usize = 1;
+const LOG_ONLY: usize = 2;
+
+/// The fixture's three nodes and an empty one.
+struct Upgraded {
+    cluster: Cluster,
+    fixture: Fixture,
+}
+
+impl Upgraded {
+    fn unpack(release: &str, name: &str) -> Option<Upgraded> {
+        let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
+        // The kit uses this port only in a namespace.
+        if !cluster.address(0).ends_with(":7001") {
+            skip("the fixture's addresses need a network namespace");
+            return None;
+        }
+        let fixture = Fixture::unpack(release, name);
+        (0..3).for_each(|node| cluster.move_directory(node, &fixture.directory(node)));
+        Some(Upgraded { cluster, fixture })
+    }
+
+    fn start(&mut self, nodes: &[usize]) {
+        for &node in nodes {
+            let address = &self.fixture.expected.nodes[node % 3].address;
+            let parts: Vec<&str> = address.split([':', '@']).collect();
+            let mut args = self.fixture.settings(node % 3);
+            if node == 3 {
+                args.extend(["--join", address]);
+            } else {
+                args.extend(["--bind", parts[0], "127.0.0.1", "--peer-port", parts[2]]);
+                args.extend(["--announce-address", address]);
+            }
+            self.cluster.start(node, &args);
+        }
+    }
+
+    /// Connects once the node serves its own data, not the leader's.
+    fn connect(&self, node: usize) -> Connection {
+        self.cluster.await_some("the node to catch up", |cluster| {
+            let serves = cluster.ask(node, "GET absent") == Some(Value::Nil);
+            (serves && cluster.info(node, "persistence", "loading") == "0").then_some(())
+        });
+        self.cluster.connect(node)
+    }
+
+    fn verify(&self, nodes: &[usize]) {
+        for &node in nodes {
+            self.fixture.verify(&mut self.connect(node));
+        }
+    }
+}
+
+/// Starts the lagging node with only `leader`, which therefore wins the election.
+fn converges(leader: usize, last: usize) {
+    for release in RELEASES {
+        let Some(mut nodes) = Upgraded::unpack(release, "cluster") else {
+            return;
+        };
+        nodes.start(&[LAGGING, leader]);
+        nodes.verify(&[LAGGING, leader]);
+        let snapshots = nodes.cluster.number(LAGGING, "raft_snapshots_taken");
+        assert_eq!(snapshots > 0, leader == CHECKPOINTED);
+        write_probe(&mut nodes.connect(LAGGING));
+        nodes.start(&[last, 3]);
+        for node in 0..4 {
+            assert_eq!(nodes.connect(node).ask("GET probe"), bulk("new"));
+        }
+        assert_eq!(nodes.connect(last).ask("DEL probe"), integer(1));
+        (0..4).for_each(|node| nodes.cluster.kill(node));
+        nodes.start(&[0, 1, 2, 3]);
+        nodes.verify(&[0, 1, 2, 3]);
+    }
+}
+
+#[test]
+fn nodes_converge_by_the_old_log() {
+    converges(LOG_ONLY, CHECKPOINTED);
+}
+
+#[test]
+fn nodes_converge_by_the_old_checkpoint() {
+    converges(CHECKPOINTED, LOG_ONLY);
+}
+
+#[test]
+fn one_node_recovers_a_lost_majority() {
+    for release in RELEASES {
+        let Some(mut nodes) = Upgraded::unpack(release, "cluster") else {
+            return;
+        };
+        let args = [
+            nodes.fixture.settings(LOG_ONLY),
+            vec!["--cluster-recover", "--yes"],
+        ];
+        let ended = nodes.cluster.run_to_end(LOG_ONLY, &args.concat());
+        assert!(ended.status.success(), "{}", ended.output);
+        nodes.start(&[LOG_ONLY]);
+        nodes.verify(&[LOG_ONLY]);
+    }
+}
+
+#[test]
+fn a_cluster_with_zones_and_a_witness_opens() {
+    for release in &RELEASES[1..] {
+        let Some(mut nodes) = Upgraded::unpack(release, "witness") else {
+            return;
+        };
+        nodes.start(&[0, 1, 2]);
+        nodes.verify(&[0, 1]);
+        // Now the quorum needs the witness.
+        nodes.cluster.stop(nodes.cluster.leader() ^ 1);
+        nodes.verify(&[nodes.cluster.leader()]);
+    }
+}

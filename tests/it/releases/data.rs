@@ -1,0 +1,120 @@
+//! Single-node directories and `DUMP` payloads of every release.
+
+use std::process::Command;
+
+use super::RELEASES;
+use super::fixture::{Fixture, write_probe};
+use crate::kit::{Connection, PATIENCE, Server, bulk, integer, ok};
+
+#[allow(dead_code)]
+#[path = "../../releases/application.rs"]
+mod application;
+
+fn opens(name: &str) {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, name);
+        let mut node = fixture.start(1);
+        fixture.verify(&mut node.connect());
+        write_probe(&mut node.connect());
+        node.kill();
+
+        // Old and new entries replay together, on another number of shards.
+        let mut node = fixture.start(4);
+        let mut client = node.connect();
+        assert_eq!(client.ask("GETDEL probe"), bulk("new"));
+        fixture.verify(&mut client);
+        assert_eq!(client.ask("SAVE"), ok());
+        node.stop();
+
+        fixture.verify(&mut fixture.start(2).connect());
+    }
+}
+
+#[test]
+fn a_segment_log_opens() {
+    opens("segment-log");
+}
+
+#[test]
+fn a_fjall_log_opens() {
+    opens("fjall-log");
+}
+
+#[test]
+fn a_checkpoint_with_a_segment_log_opens() {
+    opens("segment-checkpoint");
+}
+
+#[test]
+fn a_checkpoint_with_a_fjall_log_opens() {
+    opens("fjall-checkpoint");
+}
+
+#[test]
+fn an_embedded_directory_opens() {
+    const CHILD: &str = "QUORATE_RELEASE_APPLICATION";
+    if let Ok(release) = std::env::var(CHILD) {
+        let fixture = Fixture::unpack(&release, "application");
+        let node = application::start(&fixture.directory(0));
+        assert_eq!(application::contents(&node), fixture.expected.queries[0].1);
+        let count = node.execute(["BASKET.ADD", "b", "plum"]).wait().unwrap();
+        assert_eq!(count.as_int(), Some(3));
+        node.stop().wait().unwrap();
+    } else {
+        // Commands are registered once per process. The first release had no custom ones.
+        for release in &RELEASES[1..] {
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            child.args(["--exact", "releases::data::an_embedded_directory_opens"]);
+            let output = child.env(CHILD, release).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(text.contains("ok. 1 passed"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn dump_payloads_are_restored() {
+    let mut server = Server::start(3, &[]);
+    for release in RELEASES {
+        let mut client = Connection::open(server.port(), PATIENCE).unwrap();
+        Fixture::unpack(release, "dumps").verify(&mut client);
+        let digest = client.ask("DEBUG DIGEST");
+        server.kill();
+        server.begin();
+        assert_eq!(server.wire().run("DEBUG DIGEST"), digest);
+    }
+}
+
+#[test]
+fn a_legacy_payload_is_accepted_in_each_form_of_restore_unless_damaged() {
+    let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
+    let server = Server::start(3, &[]);
+    let mut wire = server.wire();
+    let request = |words: &str, payload: &[u8]| -> Vec<Vec<u8>> {
+        words
+            .split(' ')
+            .map(Vec::from)
+            .chain([payload.to_vec()])
+            .collect()
+    };
+    for words in ["RESTORE-ASKING a 0", "WITH DURABILITY high RESTORE b 0"] {
+        assert_eq!(wire.call(&request(words, payload)), ok());
+    }
+    wire.run("MULTI");
+    wire.call(&request("RESTORE c 0", payload));
+    assert_eq!(wire.run("EXEC").elements(), [ok()]);
+    assert_eq!(wire.run("MGET a b c").elements(), ["v"; 3].map(bulk));
+    for at in 0..payload.len() {
+        let mut flipped = *payload;
+        flipped[at] ^= 1;
+        let mut resealed = [&payload[..at % 6], b"\x01Q"].concat();
+        resealed.extend(crc32fast::hash(&resealed).to_le_bytes());
+        for damaged in [&flipped, &payload[..at], &resealed] {
+            assert!(
+                wire.call(&request("RESTORE d 0", damaged))
+                    .is_error("ERR DUMP payload")
+            );
+        }
+    }
+    assert_eq!(wire.run("DBSIZE"), integer(3));
+}

@@ -1,0 +1,119 @@
+//! The archives that `tests/releases/make.py` wrote.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use tempfile::TempDir;
+
+use super::binary::run;
+use crate::kit::{Connection, Node, Value, encode};
+
+/// A file of a release's fixtures.
+pub fn path(release: &str, name: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    root.join("tests/releases").join(release).join(name)
+}
+
+#[derive(Deserialize)]
+pub struct Member {
+    /// `host:port@peerport`.
+    pub address: String,
+    settings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+pub struct Expected {
+    pub nodes: Vec<Member>,
+    /// Requests with the release's replies, in Latin-1.
+    pub queries: Vec<(Vec<String>, Json)>,
+}
+
+/// An unpacked archive.
+pub struct Fixture {
+    home: TempDir,
+    archive: PathBuf,
+    pub expected: Expected,
+}
+
+impl Fixture {
+    pub fn unpack(release: &str, name: &str) -> Fixture {
+        let archive = path(release, &format!("{name}.tar.gz"));
+        let home = tempfile::tempdir().unwrap();
+        run(Command::new("tar")
+            .args(["--no-same-owner", "-xmzf"])
+            .arg(&archive)
+            .current_dir(&home));
+        let expected = std::fs::read(home.path().join("expected.json")).unwrap();
+        let expected: Expected = serde_json::from_slice(&expected).unwrap();
+        assert!(!expected.queries.is_empty());
+        Fixture {
+            home,
+            archive,
+            expected,
+        }
+    }
+
+    pub fn directory(&self, node: usize) -> PathBuf {
+        self.home.path().join(node.to_string())
+    }
+
+    pub fn settings(&self, node: usize) -> Vec<&str> {
+        self.expected.nodes[node]
+            .settings
+            .iter()
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Starts the only node.
+    pub fn start(&self, cores: usize) -> Node {
+        let cores = cores.to_string();
+        let args = [self.settings(0), vec!["--cores", &cores]].concat();
+        Node::start(&self.directory(0), &args)
+    }
+
+    /// Checks that every query gets the reply that the release gave.
+    pub fn verify(&self, client: &mut Connection) {
+        for batch in self.expected.queries.chunks(64) {
+            let mut requests = Vec::new();
+            for (args, _) in batch {
+                let bytes = |arg: &String| arg.chars().map(|one| one as u8).collect();
+                encode(
+                    &args.iter().map(bytes).collect::<Vec<Vec<u8>>>(),
+                    &mut requests,
+                );
+            }
+            client.send(&requests).unwrap();
+            for (args, expected) in batch {
+                let found = to_json(&client.reply().unwrap());
+                assert!(
+                    found == *expected,
+                    "{}: {:.100}\n   found {:.300}\nexpected {:.300}",
+                    self.archive.display(),
+                    args.join(" "),
+                    found.to_string(),
+                    expected.to_string()
+                );
+            }
+        }
+    }
+}
+
+fn to_json(value: &Value) -> Json {
+    match value {
+        Value::Nil => Json::Null,
+        Value::Int(number) => json!(number),
+        Value::Simple(text) => json!(text),
+        Value::Bulk(bytes) => json!(bytes.iter().copied().map(char::from).collect::<String>()),
+        Value::Array(items) => items.iter().map(to_json).collect(),
+        other => json!({ "unexpected": format!("{other:?}") }),
+    }
+}
+
+/// Writes a key that would get another value if its entry were replayed as a legacy one.
+pub fn write_probe(client: &mut Connection) {
+    assert_eq!(client.ask("SET probe old"), crate::kit::ok());
+    assert_eq!(client.ask("SET probe new IFEQ old"), crate::kit::ok());
+}

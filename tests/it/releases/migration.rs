@@ -1,0 +1,97 @@
+//! Crashes and damage during the migration from release 1d47c92.
+
+use std::os::unix::process::ExitStatusExt;
+
+use super::fixture::Fixture;
+use crate::kit::{Node, eventually, field, ok, program};
+
+/// The failpoints, in order. The second is reached only after a crash.
+const STEPS: [&str; 7] = [
+    "image-created",
+    "partial-image-removed",
+    "image-written",
+    "manifest-written",
+    "log-opened",
+    "log-end-saved",
+    "vote-saved",
+];
+
+fn kill_at(fixture: &Fixture, step: &str) {
+    let (directory, args) = (fixture.directory(0), fixture.settings(0));
+    let mut node = Node::start_prepared(program(), &directory, &args, |command| {
+        command.env("QUORATE_KILL_AT", step);
+    });
+    let ended = node.wait_for_end();
+    assert_eq!(
+        ended.status.signal(),
+        Some(libc::SIGKILL),
+        "{step}: {}",
+        ended.output
+    );
+}
+
+#[test]
+fn a_kill_at_any_step_loses_nothing() {
+    let each = [0..1, 0..2, 2..3, 3..4, 4..5, 5..6, 6..7].map(|steps| ("segment", steps));
+    for (backend, steps) in each.into_iter().chain([("fjall", 0..7)]) {
+        let fixture = Fixture::unpack("1d47c92", &format!("{backend}-checkpoint"));
+        STEPS[steps].iter().for_each(|step| kill_at(&fixture, step));
+        // The second start reads what the first one migrated.
+        fixture.start(1).connect();
+        fixture.verify(&mut fixture.start(1).connect());
+    }
+}
+
+#[test]
+fn a_damaged_checkpoint_is_refused_and_kept() {
+    let fixture = Fixture::unpack("1d47c92", "segment-checkpoint");
+    let edit = |change: &mut dyn FnMut(&fjall::Keyspace)| {
+        let path = fixture.directory(0).join("checkpoint");
+        let database = fjall::Database::builder(path).open().unwrap();
+        let names = database.list_keyspace_names();
+        let oldest = names.iter().min().unwrap();
+        change(&database.keyspace(oldest, Default::default).unwrap());
+        database.persist(fjall::PersistMode::SyncAll).unwrap();
+    };
+    let expect_refusal = |reason: &str| {
+        let output = fixture.start(1).wait_for_end().output;
+        assert!(
+            output.contains("damaged") && output.contains(reason),
+            "{output}"
+        );
+    };
+    let mut row = None;
+    edit(&mut |image| row = image.iter().next().unwrap().into_inner().ok());
+    let (key, value) = row.unwrap();
+    edit(&mut |image| image.insert(&*key, &value[1..]).unwrap());
+    expect_refusal("checksum mismatch");
+    edit(&mut |image| image.remove(&*key).unwrap());
+    expect_refusal("does not match the manifest");
+    edit(&mut |image| image.insert(&*key, &*value).unwrap());
+    fixture.verify(&mut fixture.start(1).connect());
+}
+
+#[test]
+fn the_version_file_appears_once_legacy_entries_are_purged() {
+    let fixture = Fixture::unpack("1d47c92", "segment-log");
+    let file = fixture.directory(0).join("version");
+    let mut node = fixture.start(1);
+    let mut client = node.connect();
+    assert!(!file.exists());
+    assert_eq!(client.ask("SAVE"), ok());
+    eventually("a purged log", || {
+        let info = client.ask("INFO raft").text();
+        field(&info, "raft_purged_index").unwrap() != "0"
+    });
+    node.stop();
+    fixture.start(1).connect();
+    assert!(file.exists());
+}
+
+#[test]
+fn a_later_directory_without_its_version_file_is_refused() {
+    let fixture = Fixture::unpack("1286908", "segment-log");
+    std::fs::remove_file(fixture.directory(0).join("version")).unwrap();
+    let output = fixture.start(1).wait_for_end().output;
+    assert!(output.contains("version is missing"), "{output}");
+}

@@ -1,0 +1,82 @@
+//! No released command, setting, flag, HTTP route or embedding API is gone.
+
+use std::process::Command;
+
+use super::RELEASES;
+use super::fixture::path;
+use crate::http::{self, Answer};
+use crate::kit::{Server, Value, program};
+
+// Compiling these unchanged is the check.
+#[rustfmt::skip]
+#[allow(warnings, clippy::all)]
+#[path = "../../releases/1d47c92/examples/mod.rs"]
+mod examples_1d47c92;
+
+#[rustfmt::skip]
+#[allow(warnings, clippy::all)]
+#[path = "../../releases/1286908/examples/mod.rs"]
+mod examples_1286908;
+
+/// Checks each item of this kind in every release's `surface.txt`.
+fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
+    let read = |release| std::fs::read_to_string(path(release, "surface.txt")).unwrap();
+    let text = RELEASES.map(read).concat();
+    let items = text.lines().filter_map(|line| line.strip_prefix(kind));
+    let (kept, gone): (Vec<_>, Vec<_>) = items.map(str::trim).partition(|item| exists(item));
+    assert!(gone.is_empty() && !kept.is_empty(), "{kind} gone: {gone:?}");
+}
+
+#[test]
+fn every_command_exists_and_accepts_its_arity() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    expect_all("command", |item| {
+        let (name, arity) = item.split_once(' ').unwrap();
+        let released: i64 = arity.parse().unwrap();
+        match wire.call(&["COMMAND", "INFO", name]).elements() {
+            // A negative arity is a minimum.
+            [Value::Array(info)] => {
+                info[1].int() == released || (-released.abs()..0).contains(&info[1].int())
+            }
+            _ => false,
+        }
+    });
+}
+
+#[test]
+fn every_setting_exists() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    expect_all("setting", |name| {
+        wire.call(&["CONFIG", "GET", name]).elements().len() == 2
+    });
+}
+
+#[test]
+fn every_flag_exists() {
+    let usage = Command::new(program()).arg("--help").output().unwrap();
+    let usage = String::from_utf8(usage.stdout).unwrap();
+    expect_all("flag", |flag| {
+        usage.split_whitespace().any(|word| word == flag)
+    });
+}
+
+#[test]
+fn every_http_route_answers() {
+    let (server, client) = http::start(&["--change-feed-size", "1mb"]);
+    let client = client.with("Content-Type", "application/json");
+    expect_all("route", |route| {
+        server.wire().run("SET k v");
+        let line = route
+            .replace("{key}", "k")
+            .replace("/subscribe", "/subscribe?channel=c");
+        let body = if line.starts_with('P') {
+            r#"["PING"]"#
+        } else {
+            ""
+        };
+        let answer = Answer::head(&mut client.send(&line, body.as_bytes())).unwrap();
+        (200..300).contains(&answer.status)
+    });
+}

@@ -1,0 +1,2 @@
+use quorate::{Consistency, Durability};
+use quorate::{Builder, Call, Ending, Error, Node, Ready, Reply, Session};

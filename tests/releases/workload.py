@@ -1,0 +1,139 @@
+"""The writes in the fixtures. Each TTL ends during the run or centuries later."""
+
+import random
+import re
+import time
+
+from server import HOST, Client, wait_for
+
+YEAR_2500_MS = 16725225600000
+CENTURIES_S = 15000000000
+
+# %s, %l, %e, %h and %z are keys by type, %k any key, %v a value, %n a small integer.
+WRITES = f"""SET %s %v; SET %s %v NX GET; SET %s %v XX KEEPTTL; SET %s %v PXAT {YEAR_2500_MS};
+SETNX %s %v; SETEX %s {CENTURIES_S} %v; PSETEX %s 1 %v; GETSET %s %v; GETDEL %s; GETEX %s PERSIST;
+GETEX %s EX {CENTURIES_S}; GETEX %s PXAT 1; MSET %s %v %s %v; MSETNX %s %v %s %v; APPEND %s %v;
+SETRANGE %s %n %v; INCR %s; DECR %s; INCRBY %s %n; DECRBY %s %n; INCRBYFLOAT %s 0.1; SETBIT %s %n 1;
+BITFIELD %s SET u8 %n 7 INCRBY i5 3 %n; BITOP AND %s %s %s; BITOP OR %s %s; BITOP XOR %s %s;
+BITOP NOT %s %s; DEL %k %k; UNLINK %k; RENAME %k %k; RENAMENX %k %k; COPY %k %k REPLACE;
+COPY %k %k DB 1; MOVE %k 1; EXPIRE %k {CENTURIES_S} NX; PEXPIRE %k %n; EXPIREAT %k {CENTURIES_S} GT;
+PEXPIREAT %k {YEAR_2500_MS} LT; PERSIST %k; SORT %k ALPHA DESC STORE %l; SORT %k STORE %l;
+SORT %k BY none DESC LIMIT %n %n GET # STORE %l; LPUSH %l %v %v; RPUSH %l %v %v %v; LPUSHX %l %v;
+RPUSHX %l %v; LPOP %l; RPOP %l %n; LMPOP 2 %l %l LEFT; LSET %l %n %v; LINSERT %l AFTER %v %v;
+LREM %l %n %v; LTRIM %l %n %n; LMOVE %l %l LEFT RIGHT; RPOPLPUSH %l %l; SADD %e %v %v %v;
+SADD %e %n %n; SREM %e %v; SPOP %e; SPOP %e %n; SMOVE %e %e %v; SINTERSTORE %e %e %e;
+SUNIONSTORE %e %e %e; SDIFFSTORE %e %e %e; HSET %h %v %v; HMSET %h %v %v %v %v; HSETNX %h %v %v;
+HDEL %h %v; HINCRBY %h %v %n; HINCRBYFLOAT %h %v 1e-3; ZADD %z %n %v -inf %v; ZADD %z GT CH %n %v;
+ZINCRBY %z 0.3 %v; ZREM %z %v; ZPOPMIN %z; ZPOPMAX %z %n; ZMPOP 2 %z %z MAX; ZDIFFSTORE %z 2 %z %z;
+ZUNIONSTORE %z 2 %z %e WEIGHTS %n 0.5; ZINTERSTORE %z 2 %z %z AGGREGATE MAX; PING; SRANDMEMBER %e;
+ZRANGESTORE %z %z %n %n REV; ZREMRANGEBYRANK %z %n %n; ZREMRANGEBYSCORE %z %n (%n;
+ZREMRANGEBYLEX %z [a (c""".split(";")
+VALUES = ["a", "b", "c", "0", "1", "-7", "007", "70000", "1.5", "w" * 70]
+
+
+def sequence(pattern: str, count: int) -> str:
+    return " ".join(pattern.replace("#", str(number)) for number in range(count))
+
+
+def random_writes(client: Client, prefix: str) -> None:
+    """Every write command of the first release in random order, some in watched transactions."""
+    rng = random.Random(prefix)
+
+    def fill(match: re.Match[str]) -> str:
+        kind = rng.choice("slehz") if match[1] == "k" else match[1]
+        if kind in "vn":
+            return rng.choice(VALUES) if kind == "v" else str(rng.randint(-2, 4))
+        return f"{prefix}:{start}:{kind}{rng.randrange(2)}"
+
+    writes = rng.sample(WRITES, len(WRITES))
+    for start in range(0, len(writes), 24):
+        lines = ["SET %s %v; RPUSH %l a %v %v; SADD %e 1 %v %v; HSET %h a %v; ZADD %z %n %v 1 a"] * 3
+        for at in range(start, min(start + 24, len(writes)), 4):
+            group = writes[at : at + 4]
+            lines += ["WATCH %k", *group[:2], "MULTI", *group[2:], f"RPUSH {prefix} {at}", "EXEC"]
+        client.pipeline(re.sub("%(.)", fill, ";".join(lines)))
+
+
+def encodings(client: Client, p: str) -> None:
+    """Large encodings, binary data, and several databases."""
+    client.call("MSET", f"{p}\0\xff\r\n", "".join(map(chr, range(256))), "", "")
+    client.run(f"""RPUSH {p}list {sequence("element-number-#", 520)}; SADD {p}ints {sequence("#", 520)};
+        SADD {p}set {sequence("m#", 140)}; HSET {p}hash {sequence("f# #", 520)};
+        ZADD {p}zset {sequence("#.5 m#", 140)}; SPOP {p}ints 500; SPOP {p}set 5; HDEL {p}hash f3;
+        ZPOPMIN {p}zset 3; SELECT 14; SET flushed 1; FLUSHDB; SET {p}kept 1; SELECT 0""")
+    for key in ("list", "ints", "hash", "zset"):
+        client.call("RESTORE", f"{p}restored:{key}", "0", client.call("DUMP", p + key))
+
+
+def oversized(client: Client) -> None:
+    """A key and a value that each exceed a checkpoint row."""
+    client.call("MSET", "k" * 70000, "long key", "long value", "v" * 1100000 + "end")
+
+
+def changed_results(client: Client, p: str) -> None:
+    """Each command whose result differs between releases (src/legacy/mod.rs)."""
+    client.pipeline(f"""SADD {p}pop {sequence("#", 30)}; MULTI; PING; SPOP {p}pop 9; EXEC;
+        SET {p}text abc; BITOP XOR {p}xor {p}text; SET {p}text new IFEQ abc; RPUSH {p}ids 2 1;
+        SORT {p}ids BY w* STORE {p}by; SORT {p}ids GET w STORE {p}get; SADD {p}dup {"a " * 130};
+        RPUSH {p}lset {"x" * 5000}; LSET {p}lset 0 {"y" * 5000};
+        RPUSH {p}lmove a {"x" * 5000} {"y" * 5000}; RPOP {p}lmove; RPOPLPUSH {p}lmove {p}lmove""")
+    for size in (5, 90):
+        members = " ".join(f"{number * 37 % 11} {number}" for number in range(size))
+        client.run(f"""ZADD {p}lex{size} {members}; ZRANGESTORE {p}range{size} {p}lex{size} [3 + BYLEX;
+            ZREMRANGEBYLEX {p}lex{size} [1 (4""")
+    payloads = {"rdb": "\0\1v\t\0A\xfa\x9f~M\xbe\xe9\x7f", "image": "\0\1\0\0\0v\1Q\x1c\x90^\x96"}
+    for name, payload in payloads.items():
+        client.send("RESTORE", p + name, "0", payload)
+        client.read()
+
+    def commit(name: str) -> str:
+        return f"MULTI; SET {p}committed:{name} 1; EXEC"
+
+    client.run(f"""WATCH {p}ids; LTRIM {p}ids 0 -1; {commit("ltrim")};
+        WATCH {p}text; GETEX {p}text PERSIST; {commit("getex")};
+        SELECT 2; SET {p}swap 1; SWAPDB 2 3; SELECT 3; WATCH {p}swap; {commit("swapdb")}; SELECT 0;
+        SET {p}expired 1 PX 1""")
+    time.sleep(0.5)
+    client.run(f"WATCH {p}expired; {commit('expired')}")
+    # Expired but not yet removed, in a slot with a newer tombstone. Active expiry may win a try.
+    for attempt in range(4):
+        client.pipeline(f"SET {{{p}}}due 1 PX 1; SET {{{p}}}other 1; DEL {{{p}}}other")
+        time.sleep(0.003)
+        client.pipeline(f"WATCH {{{p}}}due; {commit(f'due{attempt}')}")
+
+
+def version_1_features(client: Client, p: str) -> None:
+    """What release 1286908 added."""
+    client.run(f"""PFADD {p}hll a b c; PFADD {p}hll2 d; PFMERGE {p}hll {p}hll2;
+        GEOADD {p}geo 13.4 52.5 berlin 2.35 48.85 paris;
+        GEOSEARCHSTORE {p}near {p}geo FROMMEMBER paris BYRADIUS 10 km;
+        HSET {p}ttl a 1 b 2 c 3 d 4; HPEXPIREAT {p}ttl {YEAR_2500_MS} FIELDS 1 a;
+        HPEXPIRE {p}ttl 1 FIELDS 1 b; HGETDEL {p}ttl FIELDS 1 c;
+        HSETEX {p}ttl EX {CENTURIES_S} FIELDS 1 e 5; SET {p}eq 1; DELIFEQ {p}eq 1;
+        {sequence(f"XADD {p}x 1-# f v#;", 6)} XADD {p}x * g w; XDEL {p}x 1-1; XTRIM {p}x MAXLEN 5;
+        XGROUP CREATE {p}x g 0; XREADGROUP GROUP g one COUNT 4 STREAMS {p}x >; XACK {p}x g 1-2;
+        XCLAIM {p}x g two 0 1-3; XACKDEL {p}x g IDS 1 1-4; BLPOP {p}list 0; BZPOPMAX {p}zset 0;
+        CONFIG SET hash-max-listpack-entries 300 hll-sparse-max-bytes 10 eventual-databases 15;
+        PFADD {p}dense a b c d e f; CONFIG SET hll-sparse-max-bytes 2000;
+        ACL SETUSER {p}user on >secret ~{p}* &news +@all -del (~other:* +get)""")
+    client.call("SCRIPT", "LOAD", "return 1")
+    body = "function(keys) return redis.call('INCR', keys[1]) end"
+    client.call("FUNCTION", "LOAD", f"#!lua name={p}lib\nredis.register_function('{p}f', {body})")
+    client.run(f"FCALL {p}f 1 {p}calls; AUTH {p}user secret")
+    script = "redis.call('SET', KEYS[1], math.random(1e6)) redis.pcall('DEL', KEYS[1])"
+    client.call("EVAL", script, "1", f"{p}script")
+    client.run("RESET")
+
+
+def replication_and_eviction(client: Client, source: Client, source_port: int) -> None:
+    """The internal commands of REPLICAOF and maxmemory. Needs an empty server."""
+    source.run("SET synced 1")
+    client.run(f"REPLICAOF {HOST} {source_port}")
+    wait_for("a full sync", lambda: client.call("GET", "synced"))
+    source.run("SET streamed 1")
+    wait_for("replication", lambda: client.call("GET", "streamed"))
+    client.run(f"""REPLICAOF NO ONE; SETRANGE evicted 80000000 x; EXPIRE evicted {CENTURIES_S};
+        CONFIG SET maxmemory-policy volatile-lru maxmemory 64mb""")
+    wait_for("eviction", lambda: not client.call("EXISTS", "evicted"))
+    client.run("CONFIG SET maxmemory 0")
+    wait_for("free memory", lambda: client.call("SET", "after eviction", "1"))
