@@ -52,6 +52,8 @@ mod wait;
 mod watch;
 
 #[cfg(test)]
+mod maxmemory_tests;
+#[cfg(test)]
 mod redis_tests;
 #[cfg(test)]
 mod tests;

@@ -111,6 +111,11 @@ impl Upkeep {
     }
 }
 
+/// Whether [`Upkeep::begin`] was called, as the server does.
+pub(super) fn has_upkeep() -> bool {
+    UPKEEP.get().is_some()
+}
+
 /// Gives memory back where a quarter of it went free, and lets the kernel use huge pages where there is much.
 /// For every core, about ten times a second. O(1), or O(pages of the thread) after much went free; the system
 /// gets its part from another thread.

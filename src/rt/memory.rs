@@ -3,9 +3,6 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What was resident and private when somebody last asked.
-static PRIVATE_BYTES: AtomicU64 = AtomicU64::new(0);
-
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 static WASTED_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -59,22 +56,24 @@ pub fn used() -> Used {
         kib.unwrap_or(0) * 1024
     };
     let private_bytes = field("RssAnon:");
-    PRIVATE_BYTES.store(private_bytes, Ordering::Relaxed);
     Used {
         resident_bytes: field("VmRSS:"),
         private_bytes,
     }
 }
 
-/// Bytes that the allocator has handed out, where it counts them ([`Counted`](super::Counted)); else what was
-/// resident when [`used`] was last asked. O(1).
+/// Whether [`in_use`] is one node's memory: true in the server and in a simulation, false in an application.
+pub fn is_process_counted() -> bool {
+    cfg!(feature = "sim") || super::allocator::has_upkeep()
+}
+
+/// Bytes that the allocator has handed out, where it counts them ([`Counted`](super::Counted)); else 0. O(1).
 #[inline]
 pub fn in_use() -> u64 {
     if cfg!(feature = "sim") {
         return SIMULATED_BYTES;
     }
-    let counted = super::allocator::handed_out();
-    counted.unwrap_or_else(|| PRIVATE_BYTES.load(Ordering::Relaxed))
+    super::allocator::handed_out().unwrap_or(0)
 }
 
 /// The most that was in use when somebody looked ([`note`]).

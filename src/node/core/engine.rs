@@ -14,6 +14,7 @@ use crate::config::{Config, Consistency, Durability};
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
 use crate::node::layout::Layout;
+use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::Raft;
 use crate::node::standing::NodeStanding;
 use crate::rt::mesh::Mesh;
@@ -59,6 +60,7 @@ pub struct Engine {
     pub(in crate::node) guesses: Guesses,
     pub(in crate::node) metrics: CoreMetrics,
     pub(in crate::node) rate: Rate,
+    pub(in crate::node) memory: MemoryUsage,
     pub(in crate::node) startup: Startup,
     pub(in crate::node) events: Sender<Event>,
 }
@@ -101,10 +103,10 @@ pub struct Startup {
 }
 
 impl Startup {
-    fn begin() -> Startup {
+    fn begin(used_bytes: u64) -> Startup {
         Startup {
             began_ms: clock::now_ms(),
-            used_bytes: crate::rt::memory::in_use(),
+            used_bytes,
             is_recovering: false,
             is_serving: false,
             served_ms: 0,
@@ -141,6 +143,10 @@ impl Engine {
         presence: Presence,
     ) -> Self {
         let core = mesh.core();
+        let memory = presence.memory.clone();
+        if let Some(raft) = &raft {
+            raft.sequencer.set_memory_usage(memory.clone());
+        }
         let mut out = Outboxes::new(layout, mesh, &config, presence);
         if let (Some(pen), Some(shard)) = (&mut out.pen, &shard) {
             pen.reached(shard.applied());
@@ -163,7 +169,8 @@ impl Engine {
             guesses: Guesses::default(),
             metrics: CoreMetrics::default(),
             rate: Rate::default(),
-            startup: Startup::begin(),
+            startup: Startup::begin(memory.bytes()),
+            memory,
             events,
             config,
             catalog: Arc::default(),
@@ -219,6 +226,15 @@ impl Engine {
     /// Why this core cannot go on, if it cannot.
     pub fn fault(&self) -> Option<&str> {
         self.shard.as_ref().and_then(Shard::fault)
+    }
+
+    /// Publishes the size of this core's data for `maxmemory`. Does nothing in the server.
+    #[inline]
+    pub(in crate::node) fn publish_memory(&self) {
+        let shard = self.shard.as_ref().filter(|shard| !shard.is_lent());
+        let eventual_bytes = || self.eventual.held().bytes;
+        self.memory
+            .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
     }
 
     /// Hands the batch, and what runs at the present position, to the Raft core.

@@ -1,6 +1,7 @@
 //! What cores know of each other's clients, and where they tell what changes: all that they share.
 
 use crate::changes::Keeper;
+use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::pubsub::Ears;
 use crate::node::replicas::Followed;
 use crate::node::tracking::Trackers;
@@ -13,6 +14,7 @@ pub struct Presence {
     pub followed: Followed,
     /// The change feed, if there is one.
     pub changes: Option<Keeper>,
+    pub memory: MemoryUsage,
 }
 
 impl Presence {
@@ -23,6 +25,7 @@ impl Presence {
             trackers: Trackers::new(cores),
             followed: Followed::default(),
             changes: None,
+            memory: MemoryUsage::new(cores),
         }
     }
 }

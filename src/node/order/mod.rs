@@ -14,6 +14,7 @@ pub mod entry;
 mod forming;
 pub mod forward;
 pub mod guests;
+pub mod memory_usage;
 mod pace;
 mod patience;
 pub mod proxy;

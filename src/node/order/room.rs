@@ -18,6 +18,7 @@ use crate::limits::{ENTRY_BYTES_SOFT, HOLES_BYTES_MIN, VICTIMS_AGAIN_MS, VICTIMS
 use crate::rt::memory;
 use crate::slot::slot_of;
 
+use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
 
 /// What is kept ready besides what the last entry needed, in bytes that go free.
@@ -36,6 +37,7 @@ const STEP_SHARE: u64 = 64;
 /// The Raft core's view of the memory.
 #[derive(Debug, Default)]
 pub struct Room {
+    usage: MemoryUsage,
     /// Bytes at which memory is full; 0 is no limit.
     pub limit_bytes: u64,
     /// A policy says which keys may go.
@@ -71,7 +73,7 @@ impl Room {
             return 0;
         }
         let leaving: u64 = self.leaving.iter().map(|(_, bytes)| bytes).sum();
-        let needed = memory::in_use() + coming;
+        let needed = self.usage.bytes() + coming;
         let over = needed.saturating_sub(limit + leaving);
         if over > 0 {
             return over.min(coming + limit / STEP_SHARE);
@@ -83,7 +85,7 @@ impl Room {
 
     /// Whether what needs room is to be refused.
     pub fn is_full(&self) -> bool {
-        let is_over = self.limit_bytes > 0 && memory::in_use() > self.limit_bytes;
+        let is_over = self.limit_bytes > 0 && self.usage.bytes() > self.limit_bytes;
         is_over && (!self.evicts || self.is_exhausted)
     }
 
@@ -173,6 +175,11 @@ impl Room {
 }
 
 impl Sequencer {
+    /// Sets what is compared with the limit.
+    pub fn set_memory_usage(&self, usage: MemoryUsage) {
+        self.state.borrow_mut().room.usage = usage;
+    }
+
     /// Memory is full at so many bytes; 0 is no limit.
     pub fn limit_memory(&self, bytes: u64) {
         self.state.borrow_mut().room.limit_bytes = bytes;
@@ -216,8 +223,6 @@ mod tests {
 
     #[test]
     fn where_nothing_may_go_shards_look_again_later() {
-        // So that something is in use.
-        memory::used();
         let mut room = Room {
             limit_bytes: 1,
             evicts: true,

@@ -172,7 +172,7 @@ impl Engine {
         let mut snapshot = Snapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
         let (mut listened, mut tracked) = (Listened::default(), Tracked::default());
-        let mut used_bytes = rt::memory::in_use();
+        let mut used_bytes = self.memory.bytes();
         let mut held = Held::default();
         for answer in answers {
             let Answer::Report(report) = answer else {
@@ -233,7 +233,7 @@ impl Engine {
         snapshot.stats.commands_per_second = commands_per_second;
         snapshot.server = self.server_info();
         snapshot.cpu = cpu();
-        fill_memory(&mut snapshot.memory);
+        fill_memory(&mut snapshot.memory, self.memory.peak_bytes());
         snapshot.memory.used_bytes = used_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
         let memory = &mut snapshot.memory;
@@ -381,10 +381,10 @@ fn cpu() -> CpuInfo {
     }
 }
 
-fn fill_memory(memory: &mut MemoryInfo) {
+fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
     let used = rt::memory::used();
     memory.rss_bytes = used.resident_bytes;
-    memory.used_bytes_peak = rt::memory::in_use_peak();
+    memory.used_bytes_peak = peak_bytes;
     memory.system_bytes = rt::memory::there_is();
 }
 

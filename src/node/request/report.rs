@@ -10,7 +10,6 @@ use crate::node::client::Clients;
 use crate::node::core::engine::{DefaultLevels, Engine};
 use crate::node::core::questions::{Answer, Filter, Question, Report, SlotScan};
 use crate::resp::Error;
-use crate::rt;
 use crate::session::{Role, Session};
 use crate::shard::Ending;
 
@@ -184,8 +183,9 @@ impl Engine {
     }
 
     fn report(&mut self, clients: &mut impl Clients) -> Report {
+        self.publish_memory();
         let mut report = Report {
-            used_bytes: rt::memory::in_use(),
+            used_bytes: self.memory.bytes(),
             metrics: self.metrics.clone(),
             commands_per_second: self.rate.per_second(),
             ..Report::default()
@@ -215,7 +215,7 @@ impl Engine {
                     expires: db.volatile() as u64,
                     ttl_ms_mean: 0,
                 });
-                report.dataset_bytes += db.bytes() as u64;
+                report.dataset_bytes += self.memory.database_bytes(db);
                 let (hits, misses) = db.lookups();
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;

@@ -188,7 +188,8 @@ impl Engine {
     /// Removes the oldest keys where memory is full, as `maxmemory-policy` allows.
     fn make_eventual_room(&mut self, now_ms: u64) -> bool {
         let limit = self.config.memory_bytes_max(memory::there_is());
-        let in_use = memory::in_use();
+        self.publish_memory();
+        let in_use = self.memory.bytes();
         if limit == 0 || in_use <= limit - limit / FREE_SHARE {
             self.eventual.is_full = false;
             return false;

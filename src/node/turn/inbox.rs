@@ -365,9 +365,13 @@ impl Engine {
         let Some(shard) = &mut self.shard else {
             return;
         };
+        let was_lent = shard.is_lent();
         shard.take(message);
         // Before it goes on: it may lend its keyspace again at once.
         if !shard.is_lent() {
+            if was_lent {
+                self.publish_memory();
+            }
             for (from, number, question) in std::mem::take(&mut self.gathers.postponed) {
                 self.answer(from, number, *question, clients);
             }

@@ -46,6 +46,8 @@ impl Engine {
 
     /// Looks for keys that may go, and tells the Raft core.
     pub(super) fn find_victims(&mut self, bytes: u64) {
+        // The Raft core must see the earlier evictions before it gets more candidates.
+        self.publish_memory();
         let found = self
             .shard
             .as_mut()

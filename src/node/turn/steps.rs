@@ -45,7 +45,7 @@ impl Engine {
     pub fn tick(&mut self) {
         crate::rt::allocator::keep_up();
         if let Some(raft) = &self.raft {
-            crate::rt::memory::note();
+            self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());
             match self.startup.is_serving {
                 true => self.write_catalog(),
@@ -85,6 +85,7 @@ impl Engine {
     /// Sends what the turn gathered: to other cores, and to the log. Answers whether an entry was
     /// proposed on this core.
     pub fn end_turn(&mut self) -> bool {
+        self.publish_memory();
         self.hand_over();
         self.hand_abroad();
         self.pass_on();

@@ -1,0 +1,108 @@
+//! The memory that counts toward a node's `maxmemory`.
+//!
+//! The server owns its process, so every allocation counts. An embedded node shares the process with the
+//! application and other nodes, under an allocator that it cannot query, so only its dataset counts: each core
+//! publishes the size of its part.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crossbeam::utils::CachePadded;
+
+use crate::keyspace::{Database, Keyspace};
+use crate::rt::memory;
+
+/// One node's memory usage. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub enum MemoryUsage {
+    #[default]
+    Process,
+    Dataset(Arc<Dataset>),
+}
+
+/// The size of an embedded node's dataset.
+#[derive(Debug)]
+pub struct Dataset {
+    cores: Vec<CachePadded<CoreBytes>>,
+    peak_bytes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct CoreBytes {
+    shard: AtomicU64,
+    eventual: AtomicU64,
+}
+
+impl MemoryUsage {
+    pub fn new(cores: usize) -> Self {
+        if memory::is_process_counted() {
+            return MemoryUsage::Process;
+        }
+        MemoryUsage::Dataset(Arc::new(Dataset {
+            cores: (0..cores).map(|_| CachePadded::default()).collect(),
+            peak_bytes: AtomicU64::new(0),
+        }))
+    }
+
+    /// Bytes in use. O(cores).
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        let MemoryUsage::Dataset(dataset) = self else {
+            return memory::in_use();
+        };
+        let cores = dataset.cores.iter();
+        cores
+            .map(|core| core.shard.load(Relaxed) + core.eventual.load(Relaxed))
+            .sum()
+    }
+
+    /// The highest usage that [`MemoryUsage::sample`] has seen.
+    pub fn peak_bytes(&self) -> u64 {
+        match self {
+            MemoryUsage::Process => memory::in_use_peak(),
+            MemoryUsage::Dataset(dataset) => dataset.peak_bytes.load(Relaxed),
+        }
+    }
+
+    /// Updates the peak, and in the server the fragmentation estimate. About ten times a second.
+    pub fn sample(&self) {
+        match self {
+            MemoryUsage::Process => memory::note(),
+            MemoryUsage::Dataset(dataset) => {
+                dataset.peak_bytes.fetch_max(self.bytes(), Relaxed);
+            }
+        }
+    }
+
+    /// The size of a database. O(1).
+    ///
+    /// An embedded node leaves out the change list for the next checkpoint. Every eviction adds to that list, so
+    /// under a small limit it would displace all keys.
+    pub fn database_bytes(&self, db: &Database) -> u64 {
+        match self {
+            MemoryUsage::Process => db.bytes() as u64,
+            MemoryUsage::Dataset(_) => {
+                (db.table().bytes() + db.entry_bytes() + db.expiry_bytes()) as u64
+            }
+        }
+    }
+
+    /// Publishes a core's part. Without a `keyspace` the shard's last size stays. O(databases).
+    #[inline]
+    pub fn publish(
+        &self,
+        core: usize,
+        keyspace: Option<&Keyspace>,
+        eventual_bytes: impl FnOnce() -> usize,
+    ) {
+        let MemoryUsage::Dataset(dataset) = self else {
+            return;
+        };
+        let core = &dataset.cores[core];
+        if let Some(keyspace) = keyspace {
+            let sizes = keyspace.databases().map(|db| self.database_bytes(db));
+            core.shard.store(sizes.sum(), Relaxed);
+        }
+        core.eventual.store(eventual_bytes() as u64, Relaxed);
+    }
+}
