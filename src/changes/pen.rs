@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam::channel::Sender;
 
-use crate::limits::CHANGES_WAITING_BYTES_MAX;
+use crate::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_WAITING_BYTES_MAX};
 
 use super::keeper::Message;
 
@@ -87,9 +87,14 @@ impl Pen {
         }
     }
 
-    /// Everything up to this index has run. Hands over what was noted.
+    /// Everything up to this index has run. Hands over what was noted. While the thread lags, a report without
+    /// changes is left to a later call.
     pub fn reached(&mut self, index: u64) {
         if self.told == Some(index) && self.part.noted.is_empty() && self.part.lost.is_none() {
+            return;
+        }
+        let is_progress_only = self.told.is_some() && self.part.noted.is_empty();
+        if is_progress_only && self.sender.len() >= CHANGES_PROGRESS_QUEUED_MAX {
             return;
         }
         self.told = Some(index);
@@ -102,5 +107,21 @@ impl Pen {
         self.waiting.fetch_add(part.noted.len(), Ordering::Relaxed);
         // The thread has ended where nobody takes it: the node stops, or its disk has failed.
         let _ = self.sender.send(Message::Part(part));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_reports_do_not_pile_up_while_the_writer_stalls() {
+        let (sender, receiver) = crossbeam::channel::unbounded();
+        let mut pen = Pen::new(0, sender, Arc::default());
+        let last = 10 * CHANGES_PROGRESS_QUEUED_MAX as u64;
+        (1..=last).for_each(|index| pen.reached(index));
+        assert_eq!(receiver.try_iter().count(), CHANGES_PROGRESS_QUEUED_MAX);
+        pen.reached(last);
+        assert!(matches!(receiver.try_recv(), Ok(Message::Part(part)) if part.reached == last));
     }
 }

@@ -34,6 +34,12 @@ impl Turn {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
+    /// Counts untimed work by an estimate.
+    #[inline]
+    pub fn charge(&mut self, ns: u64) {
+        self.spent_ns = self.spent_ns.saturating_add(ns);
+    }
+
     /// A reply of so many bytes was written.
     #[inline]
     pub fn write(&mut self, bytes: usize) {

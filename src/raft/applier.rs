@@ -40,10 +40,21 @@ pub trait Applier {
     /// kept with the next checkpoint; its bytes are opaque.
     fn skip(&self, position: Position, membership: Option<Bytes>);
 
-    /// Whether more can be applied now. While it is false the group lets the executor's other
-    /// tasks run and asks again: what keeps recovery from piling up a whole log.
+    /// Whether more can be applied now. While it is false the group awaits
+    /// [`wait_for_capacity`](Applier::wait_for_capacity) and asks again; entries stay in the log meanwhile.
     fn has_room(&self) -> bool {
         true
+    }
+
+    /// Resolves when [`has_room`](Applier::has_room) may have become true.
+    ///
+    /// # Errors
+    /// Nothing more will be applied: the state machine stops.
+    fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            crate::rt::yield_now().await;
+            Ok(())
+        })
     }
 
     /// The newest complete checkpoint, if there is one.

@@ -114,6 +114,11 @@ impl<M> Mesh<M> {
         self.inbox.pop()
     }
 
+    /// How many messages this core's queue holds at most.
+    pub fn capacity(&self) -> usize {
+        self.inbox.capacity()
+    }
+
     /// Whether a message waits.
     #[inline]
     pub fn has_mail(&self) -> bool {

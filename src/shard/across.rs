@@ -4,6 +4,7 @@ use crate::command::{
     CATALOG, Combine, Reach, Rng, Route, combined, each_place, mutation, run_owned,
 };
 use crate::keyspace::{Keyspace, Lent};
+use crate::limits::CROSS_SHARD_KEY_NS;
 use crate::resp::{Args, Reply};
 use crate::slot::{shard_of, slot_of};
 
@@ -37,6 +38,7 @@ impl Shard {
         let reach = each_place(catalog, command.spec, db, args, &mut |db, key| {
             places.push((shard_of(slot_of(key), self.shards), db, key.to_vec()));
         });
+        host.charge(places.len() as u64 * CROSS_SHARD_KEY_NS);
         let mut coordinator = places.first().map_or(0, |place| place.0);
         let mut involved: Vec<usize> = places
             .iter()

@@ -85,7 +85,7 @@ impl Shard {
     /// next checkpoint can be a layer on that one.
     pub fn loaded(&mut self, index: u64) {
         self.keyspace.loaded(last_version(index));
-        self.applied = self.applied.max(index);
+        self.advance_applied(index);
     }
 
     /// Whether deliveries must wait until old images were written out.

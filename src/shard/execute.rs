@@ -31,6 +31,9 @@ pub trait Host: Listener {
     /// Whether what is left is to wait for the next turn.
     fn is_turn_over(&self) -> bool;
 
+    /// Counts untimed work of about `ns` nanoseconds toward [`Host::is_turn_over`].
+    fn charge(&mut self, _ns: u64) {}
+
     /// Begins to time a command, unless it is short.
     fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 

@@ -29,6 +29,7 @@ mod execute;
 mod gathered;
 mod heard;
 mod loan;
+mod order;
 mod passed;
 mod replace;
 mod wait;

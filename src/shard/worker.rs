@@ -1,7 +1,7 @@
 //! The shard's stream: deliveries run in order, stopping where a loan is awaited.
 //!
-//! What waits here is bounded by what connections may submit. Not done here: a bound on a follower, and
-//! while the log is replayed; there only the log's size bounds it.
+//! What waits here is bounded by what connections may submit, and by back-pressure on the log: an entry
+//! counts until every shard has dropped its payload, so nothing may keep a slice of it.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -189,9 +189,11 @@ impl Shard {
         self.held.is_some() || self.cursor.ran || self.replacing
     }
 
-    /// Takes a delivery; it runs with [`Shard::run`].
-    pub fn deliver(&mut self, delivery: Arc<Delivery>) {
-        self.stream.push_back(delivery);
+    /// As [`Shard::run`], which runs at least one command, unless this iteration has interrupted it already.
+    pub fn run_within_budget(&mut self, host: &mut impl Host) {
+        if !(self.interrupted && host.is_turn_over()) {
+            self.run(host);
+        }
     }
 
     /// Runs deliveries until all are through, one waits for another shard, or the turn is over.
@@ -225,7 +227,7 @@ impl Shard {
     /// The first delivery of the stream has run.
     pub(super) fn end_delivery(&mut self) {
         if let Some(delivery) = self.stream.pop_front() {
-            self.applied = self.applied.max(delivery.index);
+            self.advance_applied(delivery.index);
         }
         self.cursor = Cursor::default();
     }
@@ -391,7 +393,7 @@ impl Shard {
     /// Runs deliveries, and the reads that were held, as far as they may now.
     pub fn go_on(&mut self, now_ms: u64, host: &mut impl Host) {
         self.take_news(host);
-        self.run(host);
+        self.run_within_budget(host);
         for _ in 0..self.held_reads.len() {
             if let Some(held) = self.held_reads.pop_front() {
                 self.read(held.origin, held.caller, &held.bytes, now_ms, host);

@@ -46,6 +46,8 @@ pub struct Engine {
     pub(in crate::node) free_ms: u64,
     /// On a shard core.
     pub(in crate::node) shard: Option<Shard>,
+    /// Id of the last delivery received; 0 before the first.
+    pub(in crate::node) last_delivery: u64,
     /// On the Raft core.
     pub(in crate::node) raft: Option<Raft>,
     /// How the node stands in its group.
@@ -157,6 +159,7 @@ impl Engine {
             now_ms: clock::now_ms(),
             free_ms: clock::now_ms(),
             shard,
+            last_delivery: 0,
             raft,
             stand: NodeStanding::default(),
             levels: DefaultLevels::of(&config),

@@ -439,6 +439,11 @@ impl<C: Clients> Host for Link<'_, C> {
     }
 
     #[inline]
+    fn charge(&mut self, ns: u64) {
+        self.metrics.turn.charge(ns);
+    }
+
+    #[inline]
     fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         self.metrics.time(self.out.is_short(spec, args))
     }

@@ -19,6 +19,7 @@ use crate::node::order::sequencer::Sequencer;
 use crate::node::replicas::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 
+use super::backlog::Backlog;
 use super::growth::Growth;
 use super::install::Incoming;
 use super::saves::Saves;
@@ -28,6 +29,9 @@ use super::timed_log::Clockwork;
 pub struct Joint {
     pub sequencer: Rc<Sequencer>,
     pub store: Arc<Store>,
+    pub backlog: Backlog,
+    /// Index of the last entry applied or checkpoint installed.
+    applied_index: Cell<Option<u64>>,
     /// The newest membership, opaque.
     pub membership: RefCell<Bytes>,
     /// Shards that have not captured their part of the checkpoint under way, and who waits.
@@ -89,6 +93,8 @@ impl Joint {
         Joint {
             sequencer,
             store,
+            backlog: Backlog::default(),
+            applied_index: Cell::new(newest.map(|meta| meta.origin.index)),
             membership: RefCell::new(membership.unwrap_or_default().into()),
             capturing: RefCell::new(None),
             incoming: Incoming::default(),
@@ -100,6 +106,13 @@ impl Joint {
             status: RefCell::new(status),
             clockwork,
             is_witness: Cell::new(false),
+        }
+    }
+
+    /// Asserts that entries are applied once each, in order, without gaps.
+    fn advance_applied(&self, index: u64) {
+        if let Some(last) = self.applied_index.replace(Some(index)) {
+            assert!(index == last + 1, "log index {index} applied after {last}");
         }
     }
 
@@ -232,15 +245,19 @@ fn meta_of(origin: &Origin) -> CheckpointMeta {
 
 impl Applier for Joint {
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes) {
+        self.advance_applied(position.index);
         self.clockwork.committed();
+        let payload = self.backlog.admit(payload);
         self.sequencer.committed(position, tag, payload);
     }
 
     fn part(&self, position: Position) {
+        self.advance_applied(position.index);
         self.sequencer.reached(position);
     }
 
     fn skip(&self, position: Position, membership: Option<Bytes>) {
+        self.advance_applied(position.index);
         if let Some(membership) = membership {
             *self.membership.borrow_mut() = membership;
         }
@@ -248,7 +265,15 @@ impl Applier for Joint {
     }
 
     fn has_room(&self) -> bool {
-        self.sequencer.has_room()
+        self.backlog.has_capacity() && self.sequencer.has_room()
+    }
+
+    fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            // The main task empties the sequencer's queue.
+            crate::rt::yield_now().await;
+            self.backlog.wait_for_capacity().await
+        })
     }
 
     fn checkpoint(&self) -> Option<CheckpointMeta> {
@@ -308,6 +333,13 @@ impl Applier for Joint {
     }
 
     fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+        let index = meta.position.index;
+        if let Some(last) = self.applied_index.replace(Some(index)) {
+            assert!(
+                index >= last,
+                "checkpoint at log index {index} installed after {last}"
+            );
+        }
         match self.is_witness.get() {
             true => Box::pin(self.install_place(meta)),
             false => Box::pin(self.install_received(meta, chunks)),

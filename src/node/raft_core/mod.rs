@@ -13,6 +13,9 @@
 //! Not done here: agreement itself (`crate::raft`), what nodes ask of each other (`cluster`), the
 //! core's turns (`turn`).
 
+#[cfg(test)]
+mod apply_tests;
+mod backlog;
 mod catalog;
 mod growth;
 mod install;

@@ -353,7 +353,11 @@ impl CoreStart {
         let fault = fault.map(|what| Fatal::Setup(what.to_string()));
         if let Some((group, log, cluster)) = keeper {
             let stop = stop_raft(&group, &*log, cluster.as_deref());
-            running.ring.drive(stop).await?;
+            let stopped = running.ring.drive(stop).await;
+            if let Some(raft) = &running.engine.raft {
+                raft.joint.backlog.close();
+            }
+            stopped?;
         }
         let joint = running.engine.raft.as_ref();
         let joint = joint.map(|raft| Rc::downgrade(&raft.joint));

@@ -30,7 +30,11 @@ impl Engine {
             any = true;
             self.run_reads(from, &reads, clients);
         }
-        while let Some((from, message)) = self.out.mesh.receive() {
+        // Takes all that was queued before, and ends even if other cores keep sending.
+        for _ in 0..self.out.mesh.capacity() {
+            let Some((from, message)) = self.out.mesh.receive() else {
+                break;
+            };
             any = true;
             self.take(from, message, clients);
         }
@@ -54,6 +58,13 @@ impl Engine {
             self.out.send(self.layout.raft_core, Message::Recovered);
         }
         any
+    }
+
+    /// Gives a lagging shard a time budget of its own if requests have used up this iteration's. Once an iteration.
+    pub(super) fn reserve_apply_time(&mut self) {
+        if self.metrics.turn.is_over() && self.shard.as_ref().is_some_and(Shard::is_interrupted) {
+            self.metrics.turn.begin();
+        }
     }
 
     /// Goes on with deliveries that the last turn had no time for. Answers whether it did.
@@ -224,6 +235,9 @@ impl Engine {
     }
 
     fn deliver(&mut self, delivery: Arc<Delivery>, clients: &mut impl Clients) {
+        let (id, last) = (delivery.id, self.last_delivery);
+        assert!(id == last + 1, "delivery {id} received after {last}");
+        self.last_delivery = id;
         for part in &delivery.parts {
             if let Some(local) = &part.local
                 && local.origin == self.core
@@ -239,7 +253,7 @@ impl Engine {
         };
         let written = !delivery.payload.is_empty();
         shard.deliver(delivery);
-        shard.run(&mut Link {
+        shard.run_within_budget(&mut Link {
             out: &mut self.out,
             metrics: &mut self.metrics,
             clients,

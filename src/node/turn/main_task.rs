@@ -67,6 +67,7 @@ impl<F: Front> Core<F> {
                     .complete(&self.ring, completion, &mut self.engine);
             }
             self.ring.publish_buffers();
+            self.engine.reserve_apply_time();
             let mut busy = self.engine.receive(&mut self.front);
             busy |= self.engine.expire_turn();
             busy |= self.engine.capture_turn(&mut self.front, &self.parker);

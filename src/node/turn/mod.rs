@@ -4,6 +4,8 @@
 //! - Nothing here takes longer than about a millisecond: what is left comes with the next turn.
 //! - A core that has nothing to do sleeps; whoever has something for it wakes it.
 
+#[cfg(test)]
+mod apply_tests;
 mod boot;
 mod capture;
 mod catalog;

@@ -58,6 +58,8 @@ impl Engine {
             Authority::Lost | Authority::Down => true,
         };
         self.out.tracking.look_at_leader(is_cut_off, self.now_ms);
+        // The change feed may have postponed a progress report.
+        self.forget_delivered();
         self.tell_new_leader();
         self.look_after_replicas();
         self.tell_eventual_news();

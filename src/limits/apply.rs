@@ -1,0 +1,19 @@
+//! Bounds between the log and the shards.
+
+use super::APPLY_READ_BYTES;
+
+/// Bytes of committed entries that some shard has not applied, at which the log is no longer read: enough to
+/// keep the shards busy during the next read.
+pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
+
+/// What an entry counts in that backlog besides its payload: its delivery, and a queue slot on each shard.
+pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
+
+/// The most that one entry counts, so that a single huge command does not block those of other shards.
+pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
+
+/// Estimated time that a shard spends on routing and lending one key of a cross-shard command, in nanoseconds.
+pub const CROSS_SHARD_KEY_NS: u64 = 250;
+
+/// Messages queued for the change feed's thread, at which shards postpone those that only report progress.
+pub const CHANGES_PROGRESS_QUEUED_MAX: usize = 4096;

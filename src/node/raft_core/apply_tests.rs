@@ -1,0 +1,117 @@
+//! Back-pressure and index order between the state machine and the shards.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::stream::{self, StreamExt};
+use tempfile::TempDir;
+
+use super::Joint;
+use crate::checkpoint::Store;
+use crate::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
+use crate::log::Position;
+use crate::node::order::sequencer::{Outgoing, Sequencer};
+use crate::raft::{Applier, CheckpointMeta};
+use crate::rt::net::run_test;
+use crate::rt::{self, Doorbell, Parker};
+
+fn joint() -> (TempDir, Rc<Joint>) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Arc::new(Store::open(dir.path()).unwrap());
+    let sequencer = Rc::new(Sequencer::new(7, Parker::new(Doorbell::new().unwrap())));
+    (
+        dir,
+        Rc::new(Joint::new(sequencer, store, 1, 3, Rc::default())),
+    )
+}
+
+fn at(index: u64) -> Position {
+    Position {
+        term: 1,
+        leader: 7,
+        index,
+    }
+}
+
+/// Applies entries until back-pressure begins, and holds their deliveries as a stalled shard does.
+fn fill(joint: &Joint, entry_bytes: usize) -> Vec<Outgoing> {
+    let (payload, mut held) = (Bytes::from(vec![0xFF; entry_bytes]), Vec::new());
+    while joint.has_room() {
+        assert!(held.len() < 100_000, "no back-pressure");
+        joint.apply(
+            at(joint.sequencer.position().index + 1),
+            None,
+            payload.clone(),
+        );
+        held.push(joint.sequencer.next_outgoing().unwrap());
+    }
+    held
+}
+
+fn install(joint: &Joint, index: u64) {
+    let meta = CheckpointMeta {
+        position: at(index),
+        membership: Bytes::new(),
+    };
+    drop(joint.install(meta, stream::empty().boxed_local()));
+}
+
+#[test]
+fn a_stalled_shard_holds_a_bounded_number_of_bytes() {
+    let (_dir, joint) = joint();
+    for bytes in [32, 10_000, 1 << 20] {
+        let expected = APPLY_BACKLOG_BYTES_MAX.div_ceil(bytes + APPLY_ENTRY_OVERHEAD_BYTES);
+        assert_eq!(fill(&joint, bytes).len(), expected);
+    }
+    assert_eq!(fill(&joint, 3 * APPLY_BACKLOG_BYTES_MAX).len(), 2);
+}
+
+#[test]
+fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
+    run_test(async {
+        let (_dir, joint) = joint();
+        for stops in [false, true] {
+            let held = fill(&joint, 1 << 20);
+            let (waiting, (sender, mut result)) = (joint.clone(), oneshot::channel());
+            rt::spawn(async move { sender.send(waiting.wait_for_capacity().await).unwrap() });
+            for _ in 0..10 {
+                rt::yield_now().await;
+            }
+            assert!(result.try_recv().unwrap().is_none());
+            match stops {
+                true => joint.backlog.close(),
+                false => std::thread::spawn(|| drop(held)).join().unwrap(),
+            }
+            assert_eq!(result.await.unwrap().is_err(), stops);
+        }
+    });
+}
+
+#[test]
+#[should_panic(expected = "log index 3 applied after 3")]
+fn an_index_is_not_applied_twice() {
+    let (_dir, joint) = joint();
+    joint.skip(at(2), None);
+    joint.part(at(3));
+    joint.apply(at(3), None, Bytes::new());
+}
+
+#[test]
+#[should_panic(expected = "log index 12 applied after 10")]
+fn only_a_checkpoint_install_skips_indexes() {
+    let (_dir, joint) = joint();
+    joint.skip(at(0), None);
+    install(&joint, 9);
+    joint.skip(at(10), None);
+    joint.skip(at(12), None);
+}
+
+#[test]
+#[should_panic(expected = "checkpoint at log index 4 installed after 5")]
+fn an_older_checkpoint_is_not_installed() {
+    let (_dir, joint) = joint();
+    joint.skip(at(5), None);
+    install(&joint, 4);
+}

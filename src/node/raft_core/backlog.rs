@@ -1,0 +1,94 @@
+//! Back-pressure from the shards to the log.
+//!
+//! A committed entry counts from the moment the state machine hands it over until the last shard drops it,
+//! whichever queue it is in. While the backlog is full, further entries stay in the log.
+//!
+//! This cannot deadlock: every shard gets every admitted entry, and no entry needs a later one to finish. Reads,
+//! checkpoints and checkpoint installs do not count. An entry of any size is admitted unless the backlog is full.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures::task::AtomicWaker;
+
+use crate::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
+use crate::rt;
+
+/// Committed entries that some shard has not applied.
+#[derive(Default)]
+pub struct Backlog(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    bytes: AtomicUsize,
+    is_closed: AtomicBool,
+    waker: AtomicWaker,
+}
+
+/// A payload that leaves the backlog when it is dropped, on any thread.
+struct Admitted {
+    payload: Bytes,
+    bytes: usize,
+    shared: Arc<Shared>,
+}
+
+impl AsRef<[u8]> for Admitted {
+    fn as_ref(&self) -> &[u8] {
+        &self.payload
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if self.shared.bytes.fetch_sub(self.bytes, SeqCst) >= APPLY_BACKLOG_BYTES_MAX {
+            self.shared.waker.wake();
+        }
+    }
+}
+
+impl Backlog {
+    /// Counts `payload` until the result and all its clones are dropped. Does not copy it.
+    pub fn admit(&self, payload: Bytes) -> Bytes {
+        let bytes = (payload.len() + APPLY_ENTRY_OVERHEAD_BYTES).min(APPLY_ENTRY_BYTES_MAX);
+        self.0.bytes.fetch_add(bytes, SeqCst);
+        Bytes::from_owner(Admitted {
+            payload,
+            bytes,
+            shared: self.0.clone(),
+        })
+    }
+
+    /// Whether it is neither full nor closed.
+    pub fn has_capacity(&self) -> bool {
+        self.0.bytes.load(SeqCst) < APPLY_BACKLOG_BYTES_MAX && !self.0.is_closed.load(SeqCst)
+    }
+
+    /// Waits until it is not full. For one task at a time.
+    ///
+    /// # Errors
+    /// It was closed.
+    pub async fn wait_for_capacity(&self) -> io::Result<()> {
+        rt::cross_thread(poll_fn(|context| {
+            self.0.waker.register(context.waker());
+            if self.0.is_closed.load(SeqCst) {
+                let why = "the node is stopping; it applies the rest of its log after a restart";
+                return Poll::Ready(Err(io::Error::other(why)));
+            }
+            match self.has_capacity() {
+                true => Poll::Ready(Ok(())),
+                false => Poll::Pending,
+            }
+        }))
+        .await
+    }
+
+    /// The shards have stopped: waiting fails from now on.
+    pub fn close(&self) {
+        self.0.is_closed.store(true, SeqCst);
+        self.0.waker.wake();
+    }
+}
