@@ -38,6 +38,7 @@ mod protocol;
 mod pubsub;
 mod reads;
 mod releases;
+mod replay_memory;
 mod scripts;
 mod secured;
 mod service;
