@@ -332,8 +332,9 @@ pub const PROPOSALS_QUEUED_MAX: u64 = 4096;
 /// Completions (disk, peers, applied) that wait for a Raft core.
 pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = 4096;
 
-/// Committed batches that wait to be applied.
-pub const STATE_MACHINE_QUEUED_MAX: u64 = 256;
+/// Committed batches that wait to be applied, as index ranges without payloads. A full queue stops heartbeats and
+/// votes, so it has to outlast back-pressure from the shards.
+pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
 const _: () = assert!(ENTRIES_IN_FLIGHT as u64 * 16 <= PROPOSALS_QUEUED_MAX);
 const _: () = assert!((REQUEST_BYTES_MAX / ENTRY_BYTES_SOFT) as u64 * 2 <= PROPOSALS_QUEUED_MAX);

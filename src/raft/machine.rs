@@ -102,7 +102,7 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             while !self.applier.has_room() {
-                crate::rt::yield_now().await;
+                self.applier.wait_for_capacity().await?;
             }
             let tag = responder
                 .as_ref()

@@ -4,6 +4,7 @@
 //! be cut, `nodes` several of them on it; the other files are the tests.
 
 mod applier;
+mod back_pressure;
 mod cluster;
 mod cost;
 mod lan;

@@ -1,0 +1,108 @@
+//! A member whose applier takes nothing.
+
+use std::cell::Cell;
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::{FutureExt, LocalBoxFuture};
+use openraft::AsyncRuntime;
+
+use super::nodes::{member, until};
+use super::{Lan, MemoryLog, MemoryVotes};
+use crate::error::Unavailable;
+use crate::log::Position;
+use crate::raft::runtime::Glommio;
+use crate::raft::{Applier, CheckpointMeta, Chunks, Group, GroupOptions};
+use crate::rt;
+
+const ENTRIES: u64 = 2500;
+
+#[derive(Default)]
+struct StallingApplier {
+    is_stalled: Cell<bool>,
+    applied: Cell<u64>,
+}
+
+impl Applier for StallingApplier {
+    fn apply(&self, _: Position, _: Option<u64>, _: Bytes) {
+        self.applied.update(|count| count + 1);
+    }
+
+    fn skip(&self, _: Position, _: Option<Bytes>) {}
+
+    fn has_room(&self) -> bool {
+        !self.is_stalled.get()
+    }
+
+    fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        Glommio::sleep(Duration::from_millis(2))
+            .map(Ok)
+            .boxed_local()
+    }
+
+    fn checkpoint(&self) -> Option<CheckpointMeta> {
+        None
+    }
+
+    fn build_checkpoint(&self, _: Position) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
+        unreachable!("no checkpoints")
+    }
+
+    fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
+        None
+    }
+
+    fn install(&self, _: CheckpointMeta, _: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+        unreachable!("no checkpoints")
+    }
+
+    fn failed(&self, _: u64, _: Unavailable) {}
+}
+
+/// One of two voters: every commit and every election needs both.
+async fn start(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
+    let options = GroupOptions {
+        election_ms_min: 1000,
+        election_ms_max: 2000,
+        ..GroupOptions::member(id, vec![member(1), member(2)])
+    };
+    let applier = Rc::new(StallingApplier::default());
+    let (log, votes) = (MemoryLog::new(), MemoryVotes::new());
+    let group = Group::start_with(options, log, votes, applier.clone(), lan.port(id))
+        .await
+        .unwrap();
+    lan.connect(id, member(id).address, &group);
+    (group, applier)
+}
+
+#[test]
+fn a_follower_under_back_pressure_acknowledges_and_votes() {
+    Glommio::run(async {
+        let lan = Lan::new();
+        let nodes = [start(&lan, 1).await, start(&lan, 2).await];
+        let leads = |group: &Group| group.is_leader() && group.has_quorum();
+        let at = until(|| nodes.iter().position(|(group, _)| leads(group))).await;
+        let ((leader, applier), (follower, stalled)) = (&nodes[at], &nodes[1 - at]);
+        stalled.is_stalled.set(true);
+        // One at a time, so that each is a separate command to the state machine.
+        for tag in 0..ENTRIES {
+            leader.propose(tag, Bytes::new(), true).unwrap();
+            let deadline = Instant::now() + Duration::from_secs(30);
+            while applier.applied.get() == tag {
+                assert!(Instant::now() < deadline, "entry {tag} is not committed");
+                rt::yield_now().await;
+            }
+        }
+        for (from, to) in [(leader, follower), (follower, leader)] {
+            from.transfer(None).await.unwrap();
+            until(|| leads(to).then_some(())).await;
+        }
+        assert_eq!(stalled.applied.get(), 0);
+        stalled.is_stalled.set(false);
+        until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
+        leader.stop().await;
+        follower.stop().await;
+    });
+}
