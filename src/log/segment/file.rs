@@ -165,8 +165,24 @@ impl SegmentFile {
 
     /// Reads up to `bytes_max` bytes from `offset` on; fewer at the end of the file.
     pub(super) fn read_at(&self, offset: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.read_into(&mut bytes, offset, bytes_max)?;
+        Ok(bytes)
+    }
+
+    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing it if it is long enough.
+    pub(super) fn read_into(
+        &self,
+        bytes: &mut Vec<u8>,
+        offset: u64,
+        bytes_max: usize,
+    ) -> io::Result<()> {
         let left = self.bytes().saturating_sub(offset);
-        let mut bytes = vec![0; bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX))];
+        let length = bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX));
+        if bytes.len() < length {
+            *bytes = vec![0; length];
+        }
+        bytes.truncate(length);
         let mut filled = 0;
         while filled < bytes.len() {
             let read = self
@@ -178,7 +194,7 @@ impl SegmentFile {
             filled += read;
         }
         bytes.truncate(filled);
-        Ok(bytes)
+        Ok(())
     }
 
     /// Overwrites everything from `offset` on with zeros and syncs.

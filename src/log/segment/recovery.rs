@@ -200,8 +200,9 @@ impl Walk<'_> {
             return Ok(());
         }
         let segment = &self.segments[at];
-        self.bytes = segment
-            .read_at(0, usize::MAX)
+        // One buffer for all segments: the allocator keeps freed ones resident for a while.
+        segment
+            .read_into(&mut self.bytes, 0, usize::MAX)
             .map_err(|error| Fatal::io("reading", &segment.path, error))?;
         self.loaded = Some(at);
         Ok(())
