@@ -86,9 +86,9 @@ fn a_directory_keeps_out_builds_that_cannot_read_it() {
     directory::raise(folder, version::spoken() + 1).unwrap();
     let why = directory::enter(folder).unwrap_err().to_string();
     assert!(why.contains(version::ADVICE), "{why}");
-    // What an earlier build left has no such file.
+    // Release 1d47c92 wrote no such file, and the migration decides when to add it.
     std::fs::remove_file(folder.join(directory::FILE)).unwrap();
     std::fs::create_dir(folder.join("log")).unwrap();
-    let why = directory::enter(folder).unwrap_err().to_string();
-    assert!(why.contains("empty directory"), "{why}");
+    directory::enter(folder).unwrap();
+    assert!(!folder.join(directory::FILE).exists());
 }
