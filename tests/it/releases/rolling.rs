@@ -104,7 +104,7 @@ impl MixedCluster {
                 };
                 let Ok(replies) = client.pipeline(&[
                     format!("RPUSH list:{node} {number}"),
-                    format!("SET filler:{} {}", number % 16, "x".repeat(4000)),
+                    format!("SET filler:{} {}", number % 16, "x".repeat(16_000)),
                     format!("SADD set {node}:{number} {number}"),
                     "SPOP set".to_string(),
                 ]) else {
