@@ -128,7 +128,9 @@ fn keys_without_an_expiry_stay_under_a_volatile_policy() {
 
 #[test]
 fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
-    let mut three = Cluster::together(3, 1, &[]).with_cores(&[1, 2, 1]);
+    // Every write must succeed, so a late heartbeat must not cost the leader its quorum.
+    let args = ["--cluster-election-ms", "2000"];
+    let mut three = Cluster::together(3, 1, &args).with_cores(&[1, 2, 1]);
     three.begin(3);
     let follower = three.follower();
     let mut connection: Connection = three.connect(follower);

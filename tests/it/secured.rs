@@ -88,18 +88,22 @@ fn handshakes_take_nothing_of_the_cores() {
     let (server, port) = start(1, &certificates, &more);
     std::fs::copy(&certificate, certificates.path("ca.pem")).expect("a file");
     let before = thread_times(server.pid());
+    let begun = std::time::Instant::now();
     for _ in 0..100 {
         // One that knows nothing of the others: no ticket makes it short.
         let mut connection = Secured::connect(&certificates.client(), port);
         assert_eq!(connection.ask("PING").as_deref(), Some("+PONG"));
     }
     let after = thread_times(server.pid());
+    // Timers take CPU too, the more the longer it lasts: subtract an idle period of equal length.
+    std::thread::sleep(begun.elapsed());
+    let idle = thread_times(server.pid());
     let taken = |is_meant: &dyn Fn(&str) -> bool| -> u64 {
         let sum = |times: &[(String, u64)]| {
             let times = times.iter().filter(|(name, _)| is_meant(name));
             times.map(|(_, taken)| taken).sum::<u64>()
         };
-        sum(&after) - sum(&before)
+        (sum(&after) - sum(&before)).saturating_sub(sum(&idle).saturating_sub(sum(&after)))
     };
     let (greeting, others) = (
         taken(&|name| name == "handshakes"),

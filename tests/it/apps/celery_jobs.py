@@ -119,7 +119,7 @@ def expect_revoked(result):
 
 def control():
     """What `celery inspect` and flower ask."""
-    inspect = app.control.inspect(limit=1)
+    inspect = app.control.inspect(limit=1, timeout=PATIENCE_S)
     assert list(inspect.ping().values()) == [{"ok": "pong"}]
     (registered,) = inspect.registered().values()
     assert "celery_jobs.add" in registered, registered

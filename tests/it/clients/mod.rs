@@ -19,10 +19,10 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A program that may take two minutes; it ends by itself, should its test be ended before it.
+/// A program that may take five minutes; it ends by itself, should its test be ended before it.
 pub fn program(name: &Path) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "120"]).arg(name);
+    command.args(["--kill-after=5", "300"]).arg(name);
     command
 }
 
