@@ -8,12 +8,14 @@
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
 mod apply;
+mod disk;
 mod eventual;
 mod peers;
 mod room;
 mod scripts;
 
 pub use apply::*;
+pub use disk::*;
 pub use eventual::*;
 pub use peers::*;
 pub use room::*;

@@ -10,6 +10,7 @@ mod quorum;
 mod reads;
 mod retention;
 mod serve;
+mod stall;
 mod standing;
 mod start;
 mod state;
@@ -18,7 +19,7 @@ mod watch;
 
 use std::cell::Cell;
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -29,10 +30,12 @@ use openraft::errors::Fatal as RaftFatal;
 use super::applier::{Applier, CheckpointMeta};
 use super::machine::Machine;
 pub use super::member::Member;
+use super::pending_io::PendingIo;
 use super::proposals::Proposals;
 use super::types::{LeaderId, Outcome, Place, Proposal, Types};
 use crate::error::Unavailable;
 use crate::limits::PROPOSAL_PART_BYTES;
+use crate::log::Log;
 
 use conduct::Conduct;
 pub use followers::MemberCopy;
@@ -53,6 +56,9 @@ pub struct Group {
     pub(super) raft: Raft<Types, Machine>,
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
+    /// Weak, so that a handle that outlives the group does not keep the directory locked.
+    log: Weak<dyn Log>,
+    pending: Rc<PendingIo>,
     stopping: Rc<Cell<bool>>,
     conduct: Rc<Conduct>,
     voters: Rc<Voters>,
@@ -144,7 +150,7 @@ impl Group {
 
     /// Whether this node leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.raft.is_leader()
+        self.raft.is_leader() && self.leader_hint().is_none()
     }
 
     /// Waits until a leader is known and everything that was committed before this node started
@@ -189,6 +195,7 @@ impl Group {
         let metrics = metrics.borrow_watched();
         match &metrics.running_state {
             Ok(()) | Err(RaftFatal::Stopped) => None,
+            Err(_) if self.pending.is_aborted() => None,
             Err(fatal) => Some(fatal.to_string()),
         }
     }
@@ -198,9 +205,7 @@ impl Group {
     pub async fn stop(&self) {
         self.stopping.set(true);
         self.voters.let_go();
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("raft did not stop cleanly: {error}");
-        }
+        self.shut_down_core().await;
     }
 
     /// The reason why nothing can be proposed any more.

@@ -22,6 +22,7 @@
 //!   after it, what is in flight fails, and the executor goes on.
 //! - The vote is on disk before anybody hears of it; so are blank and membership entries. For the
 //!   others their proposer chooses.
+//! - A vote is saved only after all earlier appends have completed.
 //! - A node that may have forgotten what it acknowledged, or whom it follows, gives no vote.
 //! - A witness votes by the places of entries, never leads, and keeps no payload.
 //! - Membership changes one at a time, and votes through a joint configuration.
@@ -41,6 +42,7 @@ mod machine;
 mod member;
 mod network;
 mod peers;
+mod pending_io;
 mod proposals;
 mod runtime;
 mod store;

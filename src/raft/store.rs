@@ -1,6 +1,7 @@
 //! openraft's log storage over a [`Log`] and a [`VoteStore`].
 //!
 //! - Entries become records and back; payloads are shared, never copied.
+//! - Writes complete in order. The log orders its own; a vote waits for the appends before it.
 //! - Every failure of the storage poisons the group before openraft hears of it.
 //! - The commit index is not kept: after a restart everything behind the checkpoint is committed
 //!   anew by the next leader, and [`Group::wait_leader_and_recovered`] waits for that.
@@ -19,9 +20,9 @@ use openraft::{OptionalSend, RaftLogReader};
 
 use super::applier::VoteStore;
 use super::codec;
+use super::pending_io::PendingIo;
 use super::proposals::Proposals;
 use super::runtime;
-
 use super::types::{self, Entry, LogId, Types, Vote};
 use crate::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
 use crate::log::{Log, Record};
@@ -34,6 +35,11 @@ pub(super) struct LogStore {
     /// The vote that was saved last: replication asks for it again and again.
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
+    pending: Rc<PendingIo>,
+    /// Counts truncations and purges, so that a read can tell that it overlapped one.
+    removals: Rc<Cell<u64>>,
+    /// The last entry known to be committed since this start. Only the core's clone has it.
+    committed: Option<LogId>,
     /// Entries are kept without what they say.
     is_witness: bool,
 }
@@ -54,6 +60,9 @@ impl LogStore {
             votes,
             vote: Rc::new(Cell::new(vote)),
             proposals,
+            pending: Rc::default(),
+            removals: Rc::default(),
+            committed: None,
             is_witness,
         })
     }
@@ -67,6 +76,10 @@ impl LogStore {
         self.vote.clone()
     }
 
+    pub(super) fn pending(&self) -> Rc<PendingIo> {
+        self.pending.clone()
+    }
+
     fn poison_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| self.proposals.poison(error))
     }
@@ -75,8 +88,26 @@ impl LogStore {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let records = self.log.read(range, bytes_max).await;
-        self.poison_on_error(records)
+        loop {
+            let removals = self.removals.get();
+            let records = self.log.read(range.clone(), bytes_max).await;
+            // A read from disk that overlaps a truncation or purge may fail, or mix two logs.
+            if self.removals.get() == removals {
+                return self.poison_on_error(records);
+            }
+        }
+    }
+
+    /// Waits for all earlier appends.
+    ///
+    /// # Errors
+    /// If one failed: a later write that succeeded would move the flush watermark past it.
+    async fn drain_appends(&self) -> io::Result<()> {
+        self.pending.drained().await;
+        match self.proposals.poisoned() {
+            Some(why) => Err(io::Error::other(why)),
+            None => Ok(()),
+        }
     }
 
     /// Why a part of `range` behind the log's end is not there, where storage has failed.
@@ -98,7 +129,21 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.entries(half_open(&range), usize::MAX).await
+        let range = half_open(&range);
+        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.removals.get());
+        // One read may stop early, where the log's cache begins.
+        loop {
+            let next = entries.last().map(|last| last.log_id.index + 1);
+            let rest = next.unwrap_or(range.start)..range.end;
+            let more = self.entries(rest, usize::MAX).await?;
+            if self.removals.get() != removals {
+                (entries, removals) = (Vec::new(), self.removals.get());
+            } else if more.is_empty() {
+                return Ok(entries);
+            } else {
+                entries.extend(more);
+            }
+        }
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -154,9 +199,18 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let saved = self.votes.save(codec::encode_vote(vote)).await;
-        self.poison_on_error(saved)?;
+        let save = async {
+            self.drain_appends().await?;
+            self.poison_on_error(self.votes.save(codec::encode_vote(vote)).await)
+        };
+        self.pending.block_on(save).await?;
         self.vote.set(Some(*vote));
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        assert!(committed >= self.committed, "the commit index went back");
+        self.committed = committed;
         Ok(())
     }
 
@@ -171,26 +225,50 @@ impl RaftLogStorage<Types> for LogStore {
             }
             entry
         });
-        let records = entries.map(types::record).collect();
-        let proposals = self.proposals.clone();
+        let records: Vec<Record> = entries.map(types::record).collect();
+        let Some(first) = records.first().map(|first| LogId::from(first.position)) else {
+            callback.io_completed(self.drain_appends().await);
+            return Ok(());
+        };
+        let last_synced = records.iter().rfind(|record| record.sync);
+        let sync_index = last_synced.map_or(0, |record| record.position.index);
+        let (proposals, pending) = (self.proposals.clone(), self.pending.clone());
+        let log = Rc::downgrade(&self.log);
         let done = move |result: io::Result<()>| {
-            if let Err(error) = &result {
-                proposals.poison(error);
+            match &result {
+                Ok(()) => assert!(
+                    log.upgrade().is_none_or(|log| log.synced() >= sync_index),
+                    "the append of entry {sync_index} completed beyond the durable index"
+                ),
+                Err(error) => proposals.poison(error),
             }
             callback.io_completed(result);
+            pending.complete(first);
         };
+        self.pending.submit(self.vote.get(), first);
         self.log.append(records, Box::new(done));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let truncated = self.log.truncate_after(last.map(Into::into)).await;
-        self.poison_on_error(truncated)
+        let index = |id: Option<LogId>| id.map(|id| id.index);
+        let committed = self.committed.max(self.proposals.whole.get());
+        assert!(
+            index(last) >= index(committed),
+            "truncation after {last:?} would remove committed entry {committed:?}"
+        );
+        let truncate = async {
+            self.drain_appends().await?;
+            self.removals.update(|count| count + 1);
+            self.poison_on_error(self.log.truncate_after(last.map(Into::into)).await)
+        };
+        self.pending.block_on(truncate).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
-        let purged = self.log.purge(through.into()).await;
-        self.poison_on_error(purged)
+        self.removals.update(|count| count + 1);
+        let purge = async { self.poison_on_error(self.log.purge(through.into()).await) };
+        self.pending.block_on(purge).await
     }
 }
 

@@ -188,7 +188,7 @@ impl State {
         let is_follower = matches!(self.standing.authority, Authority::Follower { .. });
         let is_behind = matches!(
             self.trouble,
-            Some(Unavailable::NoRoom(_) | Unavailable::Loading)
+            Some(Unavailable::NoRoom(_) | Unavailable::Busy(_) | Unavailable::Loading)
         );
         is_follower && is_behind
     }

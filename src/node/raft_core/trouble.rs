@@ -2,6 +2,7 @@
 //!
 //! - Its disk is full. The log waits for room, and goes on then. Meanwhile the node leaves the lead to another
 //!   one. It applies only what it has logged, so the leader serves its clients: see `order::proxy`.
+//! - Its disk is stalled. The same holds in a cluster; a single node just waits.
 //! - It was away, or had no room, and has not caught up with what was written since. The same holds.
 //! - Its log has failed: see [`Group::failure`].
 
@@ -10,6 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::error::Unavailable;
+use crate::limits::DISK_STALL_MS;
 use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::relay::Relay;
 use crate::raft::{Group, Role};
@@ -29,8 +31,8 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 pub struct Condition {
     /// Much was written while the node was away.
     is_behind: Rc<Cell<bool>>,
-    /// Its disk was full when that was last looked at.
-    lacks_room: Cell<bool>,
+    /// Its disk was full or stalled at the last check.
+    is_disk_degraded: Cell<bool>,
     /// The lead is being left to another node.
     is_leaving: Rc<Cell<bool>>,
 }
@@ -107,25 +109,39 @@ impl Raft {
         if let Some(why) = self.log.lacks_room() {
             return Some(Unavailable::NoRoom(why));
         }
+        if self.group.is_disk_stalled() && !self.group.is_leader() && self.group.has_quorum() {
+            return Some(Unavailable::Busy("the disk of this node is stalled"));
+        }
         self.condition.is_loading().then_some(Unavailable::Loading)
     }
 
-    /// Where the disk is full, has another node lead. About ten times a second.
+    /// Where the disk is full or stalled, has another node lead. About ten times a second.
     pub fn look_at_room(&self) {
         let lacks_room = self.log.lacks_room().is_some();
-        self.group.decline_lead(lacks_room);
-        if self.condition.lacks_room.replace(lacks_room) && !lacks_room {
-            self.catch_up_after_room();
+        let is_degraded = lacks_room || self.group.is_disk_stalled();
+        self.group.decline_lead(is_degraded);
+        match (
+            self.condition.is_disk_degraded.replace(is_degraded),
+            is_degraded,
+        ) {
+            (false, true) if !lacks_room => {
+                tracing::warn!("disk stalled: no write has completed for {DISK_STALL_MS} ms");
+            }
+            (true, false) => self.catch_up_after_room(),
+            _ => {}
         }
         let leads = self.group.is_leader() && !self.is_alone();
-        if !lacks_room || !leads || self.condition.is_leaving.replace(true) {
+        if !is_degraded || !leads || self.condition.is_leaving.replace(true) {
             return;
         }
         let (group, is_leaving) = (self.group.clone(), self.condition.is_leaving.clone());
         rt::spawn(async move {
             match group.transfer(None).await {
-                Ok(leader) => tracing::info!("{} leads, whose disk has room", leader.address),
-                Err(why) => tracing::debug!("this node leads on with a full disk: {why}"),
+                Ok(leader) if lacks_room => {
+                    tracing::info!("{} leads, whose disk has room", leader.address);
+                }
+                Ok(leader) => tracing::info!("leadership transferred to {}", leader.address),
+                Err(why) => tracing::debug!("leadership transfer failed: {why}"),
             }
             is_leaving.set(false);
         });

@@ -11,7 +11,7 @@ use super::GroupOptions;
 use super::retention::Retention;
 use crate::limits::CLOCK_DRIFT_PERMILLE;
 use crate::raft::peers::{Answered, Attendance};
-use crate::raft::types::LogId;
+use crate::raft::types::{LogId, Vote};
 
 /// Shared by a group's handle, its background task and whoever answers its peers.
 pub(super) struct Conduct {
@@ -37,6 +37,8 @@ pub(super) struct Conduct {
     pub quiet_until: Cell<Option<Instant>>,
     /// When a leader was last obeyed.
     pub leader_heard: Cell<Option<Instant>>,
+    /// The newest leader that was heard while the core was blocked, and when; see `stall.rs`.
+    pub leader_hint: Cell<Option<(Vote, Instant)>>,
     /// What is kept of the log.
     pub retention: Retention,
     /// Set while this node changes the membership or hands over.
@@ -69,6 +71,7 @@ impl Conduct {
             vote_floor: Cell::new(None),
             quiet_until: Cell::new(quiet.then(|| Instant::now() + lease)),
             leader_heard: Cell::new(None),
+            leader_hint: Cell::new(None),
             retention: Retention::default(),
             changing: Cell::new(false),
             handing_over: Cell::new(false),

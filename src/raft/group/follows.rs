@@ -65,6 +65,10 @@ impl Voters {
         })
     }
 
+    pub(super) fn saved_vote(&self) -> Option<Vote> {
+        self.vote.get()
+    }
+
     /// Asks nobody any more.
     pub(super) fn let_go(&self) {
         self.peers.take();

@@ -49,7 +49,8 @@ impl Group {
     pub fn leader(&self) -> Option<Member> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let id = metrics.current_leader?;
+        let hint = self.leader_hint().map(|leader| leader.node_id);
+        let id = hint.or(metrics.current_leader)?;
         let node = metrics.membership_config.get_node(&id)?;
         Some(node.member(id))
     }
@@ -64,6 +65,7 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match metrics.state {
+            _ if self.leader_hint().is_some() => true,
             ServerState::Leader => {
                 let acked = metrics.last_quorum_acked.map(|at| at.real);
                 self.is_sole_voter() || self.conduct.is_recent(acked)
@@ -82,7 +84,8 @@ impl Group {
         if self.is_leader() {
             return Some(0);
         }
-        let heard = self.conduct.leader_heard.get()?;
+        let hinted = self.conduct.leader_hint.get().map(|(_, heard)| heard);
+        let heard = self.conduct.leader_heard.get().max(hinted)?;
         Some(heard.elapsed().as_millis() as u64)
     }
 

@@ -166,6 +166,9 @@ impl Group {
     }
 
     pub(super) async fn linearize(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {
+        if self.is_core_stuck() {
+            return Err(Unavailable::NoLeader);
+        }
         let linearizer = self.raft.get_read_linearizer(policy).await;
         let linearizer = linearizer.map_err(|error| match error {
             RaftError::Fatal(fatal) => self.explain(&fatal),

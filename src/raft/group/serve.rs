@@ -4,26 +4,49 @@
 use std::io;
 use std::time::Instant;
 
-use openraft::errors::RaftError;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 
 use super::Group;
-use crate::raft::types::Types;
+use crate::raft::types::{LogId, Types, Vote};
 
 impl Group {
     /// Entries, or a heartbeat, of a leader.
     pub(in crate::raft) async fn answer_append(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, RaftError<Types>> {
-        let answer = self.raft.append_entries(request).await?;
+    ) -> io::Result<AppendEntriesResponse<Types>> {
+        let vote = request.vote;
+        if self.pending.is_blocked() {
+            self.note_leader_hint(vote);
+            self.reject_if_stuck()?;
+        }
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id);
+        let answer = self.raft.append_entries(request).await;
+        let answer = answer.map_err(unanswered)?;
+        if let (AppendEntriesResponse::Success, Some(last)) = (&answer, last) {
+            self.assert_written(vote, last);
+        }
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.hear_leader();
         }
         Ok(answer)
+    }
+
+    /// Nothing is acknowledged to the leader of `vote` that storage has not completed.
+    fn assert_written(&self, vote: Vote, last: LogId) {
+        assert!(
+            !self.pending.is_writing(vote, last) || self.is_in_checkpoint(last),
+            "entry {last} was about to be acknowledged before it was written"
+        );
+    }
+
+    pub(super) fn is_in_checkpoint(&self, id: LogId) -> bool {
+        let checkpoint = self.applier.checkpoint();
+        checkpoint.is_some_and(|meta| meta.position.index >= id.index)
     }
 
     /// A candidate's request for this node's vote.
@@ -58,6 +81,7 @@ impl Group {
         &self,
         request: TransferLeaderRequest<Types>,
     ) -> io::Result<TransferLeaderResponse<Types>> {
+        self.reject_if_stuck()?;
         if request.to_node_id() == self.raft.node_id() {
             self.refuse_votes(self.would_lead())?;
         }
@@ -67,7 +91,7 @@ impl Group {
 
     fn refuse_votes(&self, may: bool) -> io::Result<()> {
         if may {
-            return Ok(());
+            return self.reject_if_stuck();
         }
         Err(io::Error::other("this node does not vote at present"))
     }

@@ -35,11 +35,13 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let works = metrics.running_state.is_ok();
-        let leads = works && metrics.state.is_leader();
+        let hint = self.leader_hint();
+        let leader = hint.map(|hint| hint.node_id).or(metrics.current_leader);
+        let leads = works && metrics.state.is_leader() && hint.is_none();
         let only = || metrics.membership_config.membership().nodes().count() == 1;
         Standing {
-            term: metrics.current_term,
-            leader: metrics.current_leader.filter(|_| works),
+            term: hint.map_or(metrics.current_term, |hint| hint.term),
+            leader: leader.filter(|_| works),
             leads,
             failed: !works,
             has_quorum: self.has_quorum(),

@@ -69,6 +69,7 @@ impl Group {
             answered: conduct.answered.clone(),
             attendance: conduct.attendance.clone(),
         };
+        let (log, pending) = (Rc::downgrade(&log), store.pending());
         let raft = Raft::new(options.node_id, config, network, store, machine).await;
         let raft = raft.map_err(|fatal| match fatal {
             RaftFatal::StorageError(error) => corrupt("the log", &error),
@@ -79,6 +80,8 @@ impl Group {
             raft,
             applier,
             proposals,
+            log,
+            pending,
             stopping: Rc::new(Cell::new(false)),
             conduct,
             voters,

@@ -119,9 +119,12 @@ impl Group {
             let node = membership.get_node(&id);
             node.map_or_else(|| Member::new(id, ""), |node| node.member(id))
         };
+        let hint = self.leader_hint();
+        let term = hint.map_or(metrics.current_term, |hint| hint.term);
         let role = match metrics.state {
             _ if failure.is_some() => Role::Down,
             ServerState::Learner => Role::Learner,
+            _ if hint.is_some() => Role::Follower,
             ServerState::Follower => Role::Follower,
             ServerState::Candidate => Role::Candidate,
             ServerState::Leader => Role::Leader,
@@ -130,11 +133,9 @@ impl Group {
         State {
             node_id: metrics.id,
             role,
-            term: metrics.current_term,
-            terms_begun: metrics
-                .current_term
-                .saturating_sub(self.conduct.term_at_start),
-            leader: metrics.current_leader,
+            term,
+            terms_begun: term.saturating_sub(self.conduct.term_at_start),
+            leader: hint.map(|hint| hint.node_id).or(metrics.current_leader),
             last_index: metrics.last_log_index,
             committed_index: metrics.local_committed.map(|id| id.index),
             applied_index: metrics.last_applied.map(|id| id.index),
@@ -155,10 +156,12 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        let is_leader = metrics.state.is_leader();
+        let hint = self.leader_hint().map(|hint| hint.node_id);
+        let is_leader = metrics.state.is_leader() && hint.is_none();
+        let leader = hint.or(metrics.current_leader);
         let lease_ms = self.lease().as_millis() as u64;
         let state = |id: u64, node: &Node| {
-            let (own, leads) = (id == metrics.id, metrics.current_leader == Some(id));
+            let (own, leads) = (id == metrics.id, leader == Some(id));
             let last_contact_ms = match is_leader {
                 _ if own => Some(0),
                 true => answered(&metrics, id).map(|at| at.elapsed().as_millis() as u64),

@@ -74,16 +74,17 @@ impl Group {
         let triggered = self.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.explain(&fatal))?;
         let me = *self.raft.node_id();
-        let taken_over = |now: &RaftMetrics<Types>| {
-            let leader = now.current_leader.filter(|leader| *leader != me)?;
-            let node = now.membership_config.get_node(&leader)?;
-            Some(node.member(leader))
-        };
+        let taken_over = |_: &RaftMetrics<Types>| self.leader().filter(|leader| leader.id != me);
         let deadline = Instant::now() + TAKEN_OVER_LEASES * self.lease();
-        let late = || ChangeError::Late(format!("node {to} has not taken over yet"));
-        self.watch_until(deadline, taken_over)
-            .await?
-            .ok_or_else(late)
+        while Instant::now() < deadline {
+            // The metrics of a core that is stuck on its disk do not change.
+            let recheck = Instant::now() + self.lease() / 16;
+            if let Some(leader) = self.watch_until(recheck, taken_over).await? {
+                return Ok(leader);
+            }
+        }
+        let why = format!("node {to} has not taken over yet");
+        Err(ChangeError::Late(why))
     }
 
     /// Who takes over: `to`, or of the voters that can be reached and would, the one that has the most of

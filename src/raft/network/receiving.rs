@@ -307,6 +307,7 @@ async fn install(
 
 /// The group's vote, and what it knows to be committed and has.
 async fn look(group: &Group) -> Result<(Vote, Option<LogId>), String> {
+    group.reject_if_stuck().map_err(|error| error.to_string())?;
     let (sender, looked) = oneshot::channel();
     let asked = group.raft.external_request(move |state| {
         // Whoever asked may be gone with its connection.

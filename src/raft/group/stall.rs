@@ -1,0 +1,77 @@
+//! A member whose disk is full or stalled.
+//!
+//! Such a member cannot save a vote, so openraft's core blocks at the next election (see
+//! `pending_io.rs`). The others elect and commit without it. Until the disk recovers, the member
+//! rejects Raft requests instead of queueing them, and learns from the rejected heartbeats who leads,
+//! so that the node can proxy its clients there. That hint only routes requests: no vote,
+//! acknowledgement or read confirmation depends on it.
+
+use std::io;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use openraft::AsyncRuntime;
+
+use super::Group;
+use crate::limits::DISK_STALL_MS;
+use crate::raft::runtime::Glommio;
+use crate::raft::types::{LeaderId, Vote};
+
+impl Group {
+    /// Whether no pending write to the log or the vote store has completed for [`DISK_STALL_MS`].
+    pub fn is_disk_stalled(&self) -> bool {
+        self.pending.stalled_for() > Duration::from_millis(DISK_STALL_MS)
+    }
+
+    /// Whether openraft's core waits for a disk that is full or stalled.
+    pub(super) fn is_core_stuck(&self) -> bool {
+        let is_full = || {
+            self.log
+                .upgrade()
+                .and_then(|log| log.lacks_room())
+                .is_some()
+        };
+        self.pending.is_blocked() && (self.is_disk_stalled() || is_full())
+    }
+
+    /// # Errors
+    /// If a request to the core would wait for the disk indefinitely.
+    pub(in crate::raft) fn reject_if_stuck(&self) -> io::Result<()> {
+        match self.is_core_stuck() {
+            true => Err(io::Error::other("the disk is full or stalled")),
+            false => Ok(()),
+        }
+    }
+
+    /// Records the sender of an append or heartbeat that the core cannot handle now.
+    pub(super) fn note_leader_hint(&self, vote: Vote) {
+        let known = self.conduct.leader_hint.get().map(|(vote, _)| vote);
+        if Some(vote) >= known && Some(vote) >= self.voters.saved_vote() {
+            self.conduct.leader_hint.set(Some((vote, Instant::now())));
+        }
+    }
+
+    /// The leader that was heard recently while the core is stuck. It overrides openraft's metrics.
+    pub(super) fn leader_hint(&self) -> Option<LeaderId> {
+        if !self.is_core_stuck() {
+            return None;
+        }
+        let (vote, heard) = self.conduct.leader_hint.get()?;
+        self.conduct
+            .is_recent(Some(heard))
+            .then_some(vote.leader_id)
+    }
+
+    /// Stops openraft's core, also if it is stuck. Nobody was told of the write that is abandoned then.
+    pub(super) async fn shut_down_core(&self) {
+        let mut shutdown = pin!(self.raft.shutdown());
+        loop {
+            match Glommio::timeout(self.lease() / 8, &mut shutdown).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => return tracing::warn!("raft did not stop cleanly: {error}"),
+                Err(_elapsed) if self.is_core_stuck() => self.pending.abort(),
+                Err(_elapsed) => {}
+            }
+        }
+    }
+}

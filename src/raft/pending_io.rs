@@ -1,0 +1,140 @@
+//! Storage writes that openraft has submitted and that have not completed.
+//!
+//! openraft keeps one flush watermark for votes and entries, and a new vote sorts after every earlier
+//! append. A vote that completed first would make it acknowledge entries that are on no disk, so the
+//! log store waits here before it saves one.
+//!
+//! openraft's core task awaits votes, truncations and purges inline. On a full or stalled disk it is
+//! therefore *blocked*: it handles no message and its metrics freeze. See `group/stall.rs`.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use super::types::{LogId, Vote};
+use crate::rt::Moment;
+
+/// Shared by the log store, its completion callbacks and the group.
+#[derive(Default)]
+pub(super) struct PendingIo {
+    /// Oldest first, which is the order in which they complete.
+    appends: RefCell<VecDeque<Append>>,
+    /// When storage last made progress; `None` while nothing is pending.
+    progress: Cell<Option<Moment>>,
+    is_blocked: Cell<bool>,
+    is_aborted: Cell<bool>,
+    core: Cell<Option<Waker>>,
+}
+
+struct Append {
+    /// The saved vote at the time of submission.
+    vote: Option<Vote>,
+    first: LogId,
+}
+
+impl PendingIo {
+    /// Registers an append that starts at `first`.
+    pub(super) fn submit(&self, vote: Option<Vote>, first: LogId) {
+        self.appends.borrow_mut().push_back(Append { vote, first });
+        self.start_clock();
+    }
+
+    /// The append that starts at `first` has completed or failed.
+    pub(super) fn complete(&self, first: LogId) {
+        let mut appends = self.appends.borrow_mut();
+        // A poisoned log rejects a new append before it fails the queued ones.
+        if let Some(at) = appends.iter().position(|append| append.first == first) {
+            appends.remove(at);
+        }
+        drop(appends);
+        self.restart_clock();
+        self.wake_core();
+    }
+
+    /// Whether an entry up to `last`, accepted under `vote` or before it, is still being written.
+    pub(super) fn is_writing(&self, vote: Vote, last: LogId) -> bool {
+        let appends = self.appends.borrow();
+        let oldest = appends.front();
+        oldest.is_some_and(|oldest| oldest.vote <= Some(vote) && oldest.first <= last)
+    }
+
+    /// Resolves once no append is pending. Only the core task may call this.
+    pub(super) async fn drained(&self) {
+        poll_fn(|context| {
+            if self.appends.borrow().is_empty() {
+                return Poll::Ready(());
+            }
+            self.core.set(Some(context.waker().clone()));
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Runs a write that the core task awaits inline.
+    ///
+    /// # Errors
+    /// The write's own, or `Interrupted` after [`abort`](Self::abort).
+    pub(super) async fn block_on(
+        &self,
+        write: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        self.is_blocked.set(true);
+        self.start_clock();
+        let mut write = pin!(write);
+        let result = poll_fn(|context| {
+            if self.is_aborted.get() {
+                let why = "shut down while waiting for the disk";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::Interrupted, why)));
+            }
+            self.core.set(Some(context.waker().clone()));
+            write.as_mut().poll(context)
+        })
+        .await;
+        self.core.take();
+        self.is_blocked.set(false);
+        self.restart_clock();
+        result
+    }
+
+    /// Fails the write that blocks the core, and every later one, so that the core can exit.
+    pub(super) fn abort(&self) {
+        self.is_aborted.set(true);
+        self.wake_core();
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_aborted.get()
+    }
+
+    /// Whether the core task is waiting for storage.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_blocked.get()
+    }
+
+    /// For how long writes have been pending without any of them completing.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let progress = self.progress.get();
+        progress.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    fn start_clock(&self) {
+        if self.progress.get().is_none() {
+            self.progress.set(Some(Moment::now()));
+        }
+    }
+
+    fn restart_clock(&self) {
+        let is_busy = self.is_blocked.get() || !self.appends.borrow().is_empty();
+        self.progress.set(is_busy.then(Moment::now));
+    }
+
+    fn wake_core(&self) {
+        if let Some(core) = self.core.take() {
+            core.wake();
+        }
+    }
+}
