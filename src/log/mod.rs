@@ -59,7 +59,8 @@ pub struct Record {
     /// What the payload is, for the layer above (blank, normal, membership). Opaque here.
     pub kind: u8,
     /// Whether `done` must wait until this record is on disk (`high`, `all`), or may follow as
-    /// soon as the operating system has it (`low`, `medium`). Not kept on disk.
+    /// soon as the operating system has it (`low`, `medium`). Not kept on disk: a record that is read
+    /// back from there has it set, since a follower takes its durability from this flag.
     pub sync: bool,
     pub payload: Bytes,
 }

@@ -272,7 +272,7 @@ fn decode_row(key: &[u8], value: &[u8]) -> Option<Record> {
             index: u64::from_be_bytes(key.try_into().ok()?),
         },
         kind: header[16],
-        sync: false,
+        sync: true,
         payload: Bytes::copy_from_slice(payload),
     })
 }

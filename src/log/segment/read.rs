@@ -143,7 +143,7 @@ fn own(change: Change<'_>) -> Option<Record> {
         } => Some(Record {
             position,
             kind,
-            sync: false,
+            sync: true,
             payload: Bytes::copy_from_slice(payload),
         }),
         Change::Truncate { .. } | Change::Purge { .. } => None,
