@@ -11,7 +11,7 @@ use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
 use crate::raft::peers::Checkpoint;
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{LogId, Types, Vote};
 
 impl Group {
     /// Takes in a checkpoint that `vote`'s leader sends, then installs it.
@@ -43,8 +43,22 @@ impl Group {
         } else {
             snapshot
         };
+        let last = meta.last_log_id;
         let checkpoint = Snapshot { meta, snapshot };
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
-        installed.map_err(|error| io::Error::other(error.to_string()))
+        let answer = installed.map_err(|error| io::Error::other(error.to_string()))?;
+        // openraft answers at once if it knows these entries to be committed, even while they are
+        // being written. The leader would count this node for `all` and `WAIT`.
+        if answer.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
+            return Err(io::Error::other(
+                "the checkpoint's entries are not durable yet",
+            ));
+        }
+        Ok(answer)
+    }
+
+    fn is_durable(&self, committed: LogId) -> bool {
+        let synced = self.log.upgrade().map(|log| log.synced());
+        synced >= Some(committed.index) || self.is_in_checkpoint(committed)
     }
 }

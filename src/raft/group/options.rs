@@ -87,6 +87,9 @@ impl GroupOptions {
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: REPLICATE_ENTRIES_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
+            // The whole queue fits one batch, with the message that the core holds already: the parts
+            // of a large proposal are accepted or rejected together.
+            api_batch_capacity: PROPOSALS_QUEUED_MAX + 1,
             notification_channel_size: Some(RAFT_NOTIFICATIONS_QUEUED_MAX),
             state_machine_channel_size: Some(STATE_MACHINE_QUEUED_MAX),
             ..Config::default()
