@@ -3,7 +3,8 @@
 //!
 //! A fjall database of its own, written by a thread of its own (fjall blocks), synced on every
 //! write. All of it is held in memory too, so that reading costs nothing. How many writes it has
-//! taken stands in it and in a [`Tally`] beside it, `DIRECTORY.count`.
+//! taken stands in it and in a [`Tally`] beside it, `DIRECTORY.count`. On a full disk it draws on a
+//! [`Reserve`], and waits for space once that is used up.
 //!
 //! Not done here: anything large, and anything frequent.
 
@@ -12,12 +13,14 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use futures::channel::oneshot;
 
 use super::directory;
+use super::reserve::Reserve;
 use super::tally::Tally;
 use crate::database;
 use crate::error::Fatal;
@@ -82,7 +85,8 @@ impl Meta {
             .name("log-meta".to_owned())
             .spawn({
                 let rows = rows.clone();
-                move || work(&database, &keyspace, &rows, &inbox, books)
+                let reserve = Reserve::beside(directory);
+                move || work(&database, &keyspace, &rows, &inbox, books, &reserve)
             })
             .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
         Ok(Meta {
@@ -156,18 +160,43 @@ fn count_of(row: &[u8]) -> u64 {
     row.try_into().map_or(0, u64::from_le_bytes)
 }
 
+/// Waits until a write fits on the disk, collecting requests meanwhile. `false` if the store was dropped.
+fn wait_for_space(
+    reserve: &Reserve,
+    inbox: &Receiver<Request>,
+    requests: &mut Vec<Request>,
+) -> bool {
+    let mut is_logged = false;
+    while !reserve.release() {
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::error!("disk full: the meta store is waiting for space");
+        }
+        match inbox.recv_timeout(Duration::from_millis(limits::LOG_ROOM_AGAIN_MS)) {
+            Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
+            Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return false,
+        }
+    }
+    true
+}
+
 fn work(
     database: &Database,
     keyspace: &Keyspace,
     rows: &Mutex<Rows>,
     inbox: &Receiver<Request>,
     mut books: Books,
+    reserve: &Reserve,
 ) {
     let mut poison: Option<String> = None;
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
         requests.extend(inbox.try_iter().take(limits::META_REQUESTS_MAX));
         if poison.is_none() {
+            if !wait_for_space(reserve, inbox, &mut requests) {
+                return;
+            }
             let mut batch = database.batch().durability(Some(PersistMode::SyncAll));
             for request in &requests {
                 batch.insert(keyspace, request.key.as_str(), request.value.as_slice());
@@ -184,6 +213,8 @@ fn work(
                 // What it guards is on disk all the same.
                 tracing::warn!("the count of the meta store cannot be written: {error}");
             }
+            // Tried again before the next write.
+            let _ = reserve.refill();
         }
         for request in requests {
             let result = match &poison {

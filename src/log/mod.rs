@@ -24,6 +24,8 @@ mod mark;
 mod memory;
 #[cfg_attr(feature = "sim", path = "simulated_meta.rs")]
 pub mod meta;
+#[cfg(not(feature = "sim"))]
+mod reserve;
 pub mod rows;
 pub mod segment;
 mod signal;
