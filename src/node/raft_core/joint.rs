@@ -3,8 +3,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -14,10 +15,12 @@ use futures::stream::StreamExt;
 use crate::checkpoint::{Origin, Store, Writer};
 use crate::clock;
 use crate::error::Unavailable;
-use crate::log::Position;
+use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS};
+use crate::log::{Log, Position};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::replicas::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::rt::{Moment, net};
 
 use super::backlog::Backlog;
 use super::growth::Growth;
@@ -49,6 +52,8 @@ pub struct Joint {
     clockwork: Rc<Clockwork>,
     /// There is no state: of a checkpoint only the place counts.
     pub is_witness: Cell<bool>,
+    /// The log that a checkpoint must not get ahead of. Unset on a witness, whose checkpoints may.
+    log: Option<Weak<dyn Log>>,
 }
 
 struct Capturing {
@@ -106,6 +111,7 @@ impl Joint {
             status: RefCell::new(status),
             clockwork,
             is_witness: Cell::new(false),
+            log: None,
         }
     }
 
@@ -114,6 +120,13 @@ impl Joint {
         if let Some(last) = self.applied_index.replace(Some(index)) {
             assert!(index == last + 1, "log index {index} applied after {last}");
         }
+    }
+
+    /// Completes the setup for a member that logs to `log`.
+    pub fn for_member(mut self, log: &Rc<dyn Log>, is_witness: bool) -> Joint {
+        self.is_witness.set(is_witness);
+        self.log = (!is_witness).then(|| Rc::downgrade(log));
+        self
     }
 
     /// A shard has captured its part, or could not.
@@ -188,8 +201,31 @@ impl Joint {
             .await
             .unwrap_or(Err("the node is stopping".to_string()));
         let writer = captured.map_err(io::Error::other)?;
+        self.sync_log(position.index).await?;
         let meta = writer.finish().await?;
         Ok(meta_of(&meta.origin))
+    }
+
+    /// Waits until the log is durable up to `index`. A member applies what a quorum of others has
+    /// committed, so its own log may lag, and startup takes a log that ends before the checkpoint for
+    /// one that lost files.
+    async fn sync_log(&self, index: u64) -> io::Result<()> {
+        let Some(log) = &self.log else {
+            return Ok(());
+        };
+        let stopping = || io::Error::other("the node is stopping");
+        let (log, begun) = (log.upgrade().ok_or_else(stopping)?, Moment::now());
+        let timeout = Duration::from_millis(CHECKPOINT_LOG_SYNC_MS_MAX);
+        while log.synced() < index {
+            let is_logged = log.last().is_some_and(|last| last.index >= index);
+            if !is_logged || log.lacks_room().is_some() || begun.elapsed() > timeout {
+                let why = format!("the log is not durable up to index {index}");
+                return Err(io::Error::other(why));
+            }
+            let recheck = Duration::from_millis(LOG_ROOM_AGAIN_MS);
+            net::within(recheck, log.sync()).await.transpose()?;
+        }
+        Ok(())
     }
 }
 

@@ -195,8 +195,7 @@ pub async fn start_raft_on(
     let clockwork = Rc::new(Clockwork::default());
     let (log, clocks) = (timed(log, clockwork.clone()), clockwork.clone());
     let joint = Joint::new(sequencer.clone(), store, layout.shards, SEED, clocks);
-    joint.is_witness.set(own.is_witness);
-    let joint = Rc::new(joint);
+    let joint = Rc::new(joint.for_member(&log, own.is_witness));
     let options = GroupOptions {
         may_vote: !is_behind,
         ..group_options(config, &own, is_new && beginning == Beginning::Alone)
