@@ -75,7 +75,7 @@ impl Group {
             RaftFatal::StorageError(error) => corrupt("the log", &error),
             other => Fatal::Setup(format!("raft does not start: {other}")),
         })?;
-        conduct.attendance.begin(raft.metrics());
+        conduct.attendance.begin(raft.metrics(), log.clone());
         let group = Group {
             raft,
             applier,

@@ -5,6 +5,9 @@
 //! voters *with data* have it as a quorum needs. Its answer then decides nothing. It does decide where voters are
 //! away and the others are too few.
 //!
+//! The entry must also be on the leader's disk, at any durability level. Otherwise a crash could take it from all
+//! data nodes, and the witness would refuse every candidate for ever.
+//!
 //! What is committed is to outlast any zone. Where the leader's zone has a quorum by itself, answers out of that
 //! zone count once a voter with data of another zone has the entry, too.
 //!
@@ -16,7 +19,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
@@ -26,6 +29,7 @@ use openraft::metrics::RaftMetrics;
 
 use super::Peers;
 use crate::limits::{VOTER_LACKS_MS_MAX, VOTER_LAGS_MS_MAX};
+use crate::log::Log;
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
 use crate::raft::types::{Node, Types};
@@ -47,6 +51,7 @@ pub(in crate::raft) struct Attendance(Rc<Shared>);
 struct Shared {
     /// How the group stands; `None` before it runs.
     metrics: RefCell<Option<Receiver<RaftMetrics<Types>>>>,
+    log: RefCell<Option<Weak<dyn Log>>>,
     /// Whether the members stand in several zones; and whether it matters at all who is there.
     has_zones: Cell<bool>,
     matters: Cell<bool>,
@@ -62,6 +67,7 @@ impl Attendance {
     pub(in crate::raft) fn new(heartbeat: Duration, lease: Duration) -> Attendance {
         Attendance(Rc::new(Shared {
             metrics: RefCell::new(None),
+            log: RefCell::new(None),
             has_zones: Cell::new(true),
             matters: Cell::new(true),
             heard: RefCell::default(),
@@ -72,7 +78,8 @@ impl Attendance {
     }
 
     /// The group runs.
-    pub(in crate::raft) fn begin(&self, metrics: Receiver<RaftMetrics<Types>>) {
+    pub(in crate::raft) fn begin(&self, metrics: Receiver<RaftMetrics<Types>>, log: Weak<dyn Log>) {
+        *self.0.log.borrow_mut() = Some(log);
         *self.0.metrics.borrow_mut() = Some(metrics);
     }
 
@@ -117,7 +124,7 @@ impl Attendance {
             };
             loop {
                 if shared.answer(&metrics.borrow_watched(), question, (index, since), &*peers) {
-                    return;
+                    break;
                 }
                 // Whether somebody fell silent is looked at besides.
                 if let Ok(Err(_gone)) = Glommio::timeout(shared.heartbeat, metrics.changed()).await
@@ -125,11 +132,36 @@ impl Attendance {
                     return std::future::pending().await;
                 }
             }
+            if question == Question::MayBeTold {
+                let committed = metrics.borrow_watched().local_committed;
+                let is_committed = committed.is_some_and(|id| id.index >= index);
+                shared.synced(index, is_committed).await;
+            }
         })
     }
 }
 
 impl Shared {
+    /// Resolves once the leader's log is durable up to `index`; never if it fails or loses the entry.
+    async fn synced(&self, index: u64, is_committed: bool) {
+        let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
+        // No client waits for the witness then, so one sync can cover many entries.
+        if is_committed && log().is_some_and(|log| log.synced() < index) {
+            Glommio::sleep(self.heartbeat).await;
+        }
+        while let Some(log) = log().filter(|log| log.last().is_some_and(|last| last.index >= index))
+        {
+            if log.synced() >= index {
+                return;
+            }
+            // Durable appends take priority over a sync request, and advance the index as well.
+            if let Ok(Err(_poisoned)) = Glommio::timeout(self.lease, log.sync()).await {
+                break;
+            }
+        }
+        std::future::pending().await
+    }
+
     fn answer(
         &self,
         now: &RaftMetrics<Types>,
