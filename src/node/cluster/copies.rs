@@ -179,10 +179,19 @@ impl Copies {
             };
             return Ok(self.wait(want, patience).await.others);
         }
-        if self.log.synced() < awaited.index {
+        self.sync_local(awaited.index).await?;
+        Ok(self.synced_elsewhere(&awaited, patience).await)
+    }
+
+    /// Makes this node's log durable up to `index`, which is applied here.
+    ///
+    /// # Errors
+    /// If the log cannot be synced.
+    pub async fn sync_local(&self, index: u64) -> io::Result<()> {
+        if self.log.synced() < index {
             self.log.sync().await?;
         }
-        Ok(self.synced_elsewhere(&awaited, patience).await)
+        Ok(())
     }
 
     /// Has other nodes sync their logs.
@@ -236,9 +245,7 @@ impl Copies {
         if let Err(why) = self.group.wait_applied(index, deadline).await {
             return relay::text(&why.to_string());
         }
-        if self.log.synced() < index
-            && let Err(error) = self.log.sync().await
-        {
+        if let Err(error) = self.sync_local(index).await {
             return relay::text(&error.to_string());
         }
         relay::ok()

@@ -322,6 +322,8 @@ impl Cluster {
             if let Some(index) = self.relay.read_index().await {
                 let patience = Instant::now() + CAUGHT_UP_WITHIN;
                 let caught_up = self.relay.group.wait_applied(index, patience).await.is_ok();
+                // Entries are applied before they are written, and a restart must find them.
+                let caught_up = caught_up && self.relay.copies.sync_local(index).await.is_ok();
                 if caught_up && self.meta.put(BEHIND, vec![0]).await.is_ok() {
                     self.relay.group.may_vote(true);
                     tracing::info!("caught up: this node votes again");
