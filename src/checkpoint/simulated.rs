@@ -19,7 +19,7 @@ use futures::stream::{Stream, StreamExt};
 use super::meta::{CheckpointMeta, Layer, Origin};
 use super::queue::Refused;
 use crate::error::Fatal;
-use crate::rt::sim;
+use crate::rt::sim::{self, storage::Device};
 use crate::slot::{shard_of, slot_of};
 use crate::value::Digest;
 use crate::value::chunk::{ChunkReader, Kept, Record, begin_chunk};
@@ -378,6 +378,7 @@ impl Import {
         let announced = pieces.next().await.ok_or_else(early)??;
         while let Some(piece) = pieces.next().await {
             disk(300).await;
+            Device::Checkpoints.writable().await?;
             locked(&self.writer.0.chunks).push(piece?);
         }
         let digest = digest_of(&locked(&self.writer.0.chunks))?;
@@ -388,7 +389,7 @@ impl Import {
     }
 
     /// # Errors
-    /// None.
+    /// If the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         self.writer.finish().await
     }
@@ -407,9 +408,10 @@ impl Writer {
     }
 
     /// # Errors
-    /// Where what was fed is damaged.
+    /// Where what was fed is damaged, or the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         disk(20_000).await;
+        Device::Checkpoints.writable().await?;
         self.0.ended.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *locked(&self.0.chunks));
         let meta = self.0.publish(&chunks)?;

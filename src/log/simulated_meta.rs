@@ -32,6 +32,11 @@ impl MetaDisk {
         }
     }
 
+    /// The value of `key` that would survive a crash.
+    pub fn durable(&self, key: &str) -> Option<Vec<u8>> {
+        self.platter.borrow().get(key).cloned()
+    }
+
     /// Nothing is left.
     pub fn wipe(&self) {
         self.rows.take();
@@ -79,6 +84,7 @@ impl Meta {
         async move {
             let half = Duration::from_micros(20 + sim::below(1500));
             sim::Sleep::new(half).await;
+            sim::storage::Device::Votes.healthy().await;
             disk.keep(key, value);
             sim::Sleep::new(half).await;
             Ok(())

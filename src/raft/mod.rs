@@ -43,6 +43,8 @@ mod member;
 mod network;
 mod peers;
 mod pending_io;
+#[cfg(feature = "sim")]
+pub mod probe;
 mod proposals;
 mod runtime;
 mod store;

@@ -200,7 +200,17 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let save = async {
+            #[cfg(feature = "sim")]
+            if crate::rt::sim::has(crate::rt::sim::Bug::VoteOvertakesAppends) {
+                return self.votes.save(codec::encode_vote(vote)).await;
+            }
             self.drain_appends().await?;
+            #[cfg(feature = "sim")]
+            if crate::rt::sim::has(crate::rt::sim::Bug::VoteSavedInBackground) {
+                let (votes, vote) = (self.votes.clone(), codec::encode_vote(vote));
+                crate::rt::spawn(async move { drop(votes.save(vote).await) });
+                return Ok(());
+            }
             self.poison_on_error(self.votes.save(codec::encode_vote(vote)).await)
         };
         self.pending.block_on(save).await?;
@@ -211,6 +221,10 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         assert!(committed >= self.committed, "the commit index went back");
         self.committed = committed;
+        #[cfg(feature = "sim")]
+        if let Some(last) = committed {
+            super::probe::report(super::probe::Promise::Committed(last.into()));
+        }
         Ok(())
     }
 
@@ -230,6 +244,14 @@ impl RaftLogStorage<Types> for LogStore {
             callback.io_completed(self.drain_appends().await);
             return Ok(());
         };
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::LeaderCountsPendingAppend)
+            && super::probe::is_first_append(&records)
+        {
+            self.log.append(records, Box::new(drop));
+            callback.io_completed(Ok(()));
+            return Ok(());
+        }
         let last_synced = records.iter().rfind(|record| record.sync);
         let sync_index = last_synced.map_or(0, |record| record.position.index);
         let (proposals, pending) = (self.proposals.clone(), self.pending.clone());

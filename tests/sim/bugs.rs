@@ -19,7 +19,8 @@ fn expect_found(
     sound: impl Fn(Plan) -> Plan,
 ) {
     for seed in 0..SEEDS {
-        let broken = plan(seed);
+        let mut broken = plan(seed);
+        broken.setup.checks_disks = false;
         let Err(why) = broken.run() else { continue };
         if !shows(&why) {
             continue;

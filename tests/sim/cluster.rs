@@ -14,12 +14,13 @@ use quorate::log::Position;
 use quorate::log::meta::MetaDisk;
 use quorate::node::Layout;
 use quorate::node::simulated::{self, Disks, Running};
-use quorate::raft::Role;
+use quorate::raft::{Role, probe};
 use quorate::rt;
 use quorate::rt::sim::{self, Process};
 
 use crate::client::Desk;
 use crate::disk::{Disk, DiskLog};
+use crate::durability::{self, Entries};
 use crate::reply::Reply;
 
 /// How a run is set up.
@@ -33,12 +34,25 @@ pub struct Setup {
     pub reads_by_lease: bool,
     /// Memory is full from the start: all that comes needs room, which keys with an expiry make.
     pub is_full: bool,
-    /// The last machine's node is a witness. Only with `high`: nobody else may have what a crash takes.
+    /// The last machine's node is a witness.
     pub has_witness: bool,
     /// The first machines, more than half of them, are one zone, the others another one.
     pub has_zones: bool,
     /// Database 14 is eventual.
     pub is_eventual: bool,
+    /// How many synced entries the log keeps in memory.
+    pub log_cache_entries: usize,
+    /// Some writes ask for a higher level than `durability`.
+    pub mixes_levels: bool,
+    /// Off only to test that the history checkers find a bug by themselves.
+    pub checks_disks: bool,
+}
+
+impl Setup {
+    /// Whether every write is synced before it is acknowledged.
+    pub fn is_durable(&self) -> bool {
+        matches!(self.durability, "high" | "all")
+    }
 }
 
 /// One machine.
@@ -56,6 +70,10 @@ pub struct Machine {
     pub joins: Cell<bool>,
     pub is_witness: bool,
     pub is_away: Cell<bool>,
+    /// How often its process was suspended.
+    pub pauses: Cell<u64>,
+    /// The newest checkpoint that was lost with a disk.
+    wiped_checkpoint: Cell<Option<Position>>,
 }
 
 pub struct Cluster {
@@ -63,14 +81,18 @@ pub struct Cluster {
     pub machines: Vec<Rc<Machine>>,
     /// Changes of the members that are under way, or were cut short.
     pub changes: Cell<u64>,
+    /// Some machine may have been no voter at some time.
+    pub has_changed_voters: Cell<bool>,
+    pub entries: Rc<Entries>,
     /// Why the run has failed, if something was seen that may never be.
     pub alarm: RefCell<Option<String>>,
 }
 
 impl Cluster {
     pub fn new(setup: Setup) -> Rc<Cluster> {
+        let entries = Rc::new(Entries::default());
         let machine = |number| {
-            let disk = Disk::new();
+            let disk = Disk::new(entries.clone(), setup.log_cache_entries);
             let meta = Rc::new(MetaDisk::default());
             meta.is_unsynced.set(setup.votes_unsynced);
             Rc::new(Machine {
@@ -85,12 +107,16 @@ impl Cluster {
                 joins: Cell::new(false),
                 is_witness: setup.has_witness && number == setup.nodes,
                 is_away: Cell::new(false),
+                pauses: Cell::new(0),
+                wiped_checkpoint: Cell::new(None),
             })
         };
         Rc::new(Cluster {
             machines: (1..=setup.nodes).map(machine).collect(),
             setup,
             changes: Cell::new(0),
+            has_changed_voters: Cell::new(false),
+            entries,
             alarm: RefCell::new(None),
         })
     }
@@ -185,6 +211,7 @@ impl Cluster {
     /// Why it did not.
     pub async fn recover(&self, machine: &Rc<Machine>) -> Result<(), String> {
         assert!(machine.process.get().is_none());
+        self.entries.is_recovering.set(true);
         // Whoever was connected before is so no more.
         machine.starts.set(machine.starts.get() + 1);
         let (told, outcome) = oneshot::channel();
@@ -240,6 +267,9 @@ impl Cluster {
     /// A machine loses its disk, and with it who it was: its node joins anew.
     pub fn wipe(&self, machine: &Rc<Machine>) {
         self.crash(machine);
+        self.has_changed_voters.set(true);
+        let checkpoint = machine.checkpoint_end();
+        machine.wiped_checkpoint.update(|old| old.max(checkpoint));
         machine.disk.wipe();
         machine.shelf.take();
         machine.meta.wipe();
@@ -253,7 +283,9 @@ impl Cluster {
         };
         let failure = running.state().failure;
         let failure = failure.filter(|_| !machine.disk.has_failed());
-        if let Some(why) = running.fault().or(failure) {
+        let disks = durability::check_disks(self, machine).err();
+        let disks = disks.filter(|_| self.setup.checks_disks);
+        if let Some(why) = running.fault().or(failure).or(disks) {
             self.alarm(format!("node {}: {why}", machine.number));
         }
     }
@@ -289,6 +321,27 @@ impl Machine {
             leader: meta.origin.leader,
             index: meta.origin.index,
         })
+    }
+
+    /// Whether its log or its checkpoint has the entry, see [`Disk::has`].
+    pub fn has(&self, at: Position, synced: bool) -> bool {
+        let checkpoint = || self.checkpoint_end().max(self.wiped_checkpoint.get());
+        self.disk.has(at, synced) || checkpoint().is_some_and(|end| end.index >= at.index)
+    }
+
+    /// Index of its newest checkpoint, unless another node sent that.
+    pub fn own_checkpoint_index(&self) -> Option<u64> {
+        let newest = Store::on(self.shelf.borrow().clone()).newest()?;
+        (!newest.received).then_some(newest.origin.index)
+    }
+
+    /// Term and node id of the vote that would survive a crash.
+    pub fn durable_vote(&self) -> Option<(u64, u64)> {
+        probe::decode_vote(&self.meta.durable("vote")?)
+    }
+
+    pub fn process(&self) -> Option<Process> {
+        self.process.get()
     }
 
     pub fn is_up(&self) -> bool {
@@ -377,7 +430,13 @@ impl Session {
         {
             running.wake(self.core);
         }
-        let timer = std::pin::pin!(rt::sleep(patience));
+        // The timeout restarts if the process was suspended meanwhile.
+        let timer = std::pin::pin!(async {
+            let mut pauses = None;
+            while pauses.replace(self.machine.pauses.get()) != pauses {
+                rt::sleep(patience).await;
+            }
+        });
         match select(last, timer).await {
             Either::Left((reply, _)) => reply.map_err(|_dropped| closed()),
             Either::Right(_) => Err(format!("no reply within {patience:?}")),

@@ -1,7 +1,7 @@
 //! The disk of a node's log, as `log::Log` promises it, and what is left of it by a crash.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
@@ -13,7 +13,10 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use quorate::log::{Done, Log, Position, Record};
+use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
+
+use crate::durability::Entries;
 
 /// The records of a log and what was forgotten before them.
 #[derive(Clone, Default)]
@@ -81,16 +84,63 @@ pub struct Disk {
     /// No sync comes to an end.
     pub is_stalled: Cell<bool>,
     /// Every write fails.
-    pub is_full: Cell<bool>,
+    pub is_broken: Cell<bool>,
     /// A write has failed since the last start.
     failed: Cell<bool>,
+    /// Entries that were written and not truncated, and whether they were synced. What a purge, a
+    /// crash or a wipe removes stays here: an acknowledgement of it may still be in flight.
+    stored: RefCell<BTreeMap<Position, bool>>,
+    truncated: RefCell<BTreeSet<Position>>,
+    entries: Rc<Entries>,
+    /// How many written entries a log keeps in memory; older ones are read from disk.
+    cache_entries: usize,
 }
 
 impl Disk {
-    pub fn new() -> Rc<Disk> {
-        let disk = Disk::default();
+    pub fn new(entries: Rc<Entries>, cache_entries: usize) -> Rc<Disk> {
+        let disk = Disk {
+            entries,
+            cache_entries,
+            ..Disk::default()
+        };
         disk.sync_us_max.set(2000);
         Rc::new(disk)
+    }
+
+    /// Whether the entry reached the operating system or, with `synced`, the disk itself.
+    pub fn has(&self, at: Position, synced: bool) -> bool {
+        self.stored.borrow().get(&at) >= Some(&synced)
+    }
+
+    /// Whether the entry reached the disk and was truncated later.
+    pub fn has_truncated(&self, at: Position) -> bool {
+        self.truncated.borrow().contains(&at)
+    }
+
+    fn note(&self, change: &Change, synced: bool) {
+        let mut stored = self.stored.borrow_mut();
+        match change {
+            Change::Append(records) => {
+                for record in records {
+                    *stored.entry(record.position).or_default() |= synced;
+                }
+            }
+            Change::Truncate(last) => {
+                let keep = last.map_or(0, |last| last.index + 1);
+                for record in &self.platter.borrow().records {
+                    if record.position.index >= keep {
+                        stored.remove(&record.position);
+                        self.truncated.borrow_mut().insert(record.position);
+                    }
+                }
+            }
+            Change::Purge(_) => {}
+        }
+    }
+
+    fn persist(&self, change: &Change) {
+        self.note(change, true);
+        self.platter.borrow_mut().apply(change);
     }
 
     /// A process was killed: what it had not handed to the operating system may be lost, from any
@@ -128,12 +178,11 @@ impl Disk {
     pub fn machine_ended(&self) {
         let unsynced = self.unsynced.take();
         let kept = sim::below(unsynced.len() as u64 + 1) as usize;
-        let mut platter = self.platter.borrow_mut();
         for (place, one) in unsynced.into_iter().enumerate() {
             if place < kept {
-                platter.apply(&one.change);
+                self.persist(&one.change);
             } else if let (true, Change::Append(records)) = (place == kept, one.change) {
-                platter.apply(&torn_append(records).change);
+                self.persist(&torn_append(records).change);
             }
         }
         self.lost.set(self.lost.get() | self.owes.replace(false));
@@ -188,6 +237,9 @@ struct Inner {
     synced_changes: Cell<u64>,
     synced_index: Cell<u64>,
     wanted: Cell<u64>,
+    /// Entries before this index were not appended by this process.
+    cache_start: Cell<u64>,
+    lacks_room: Cell<bool>,
     writer: RefCell<Option<Waker>>,
     poison: RefCell<Option<String>>,
     write_ended: Rc<Cell<bool>>,
@@ -203,8 +255,9 @@ impl DiskLog {
     pub fn open(disk: &Rc<Disk>, write_ended: Rc<Cell<bool>>) -> Rc<DiskLog> {
         let content = disk.all();
         // A start reads everything and writes it down.
-        *disk.platter.borrow_mut() = content.clone();
-        disk.unsynced.take();
+        for one in disk.unsynced.take() {
+            disk.persist(&one.change);
+        }
         disk.owes.set(false);
         disk.failed.set(false);
         let inner = Rc::new(Inner {
@@ -215,6 +268,8 @@ impl DiskLog {
             changes: Cell::new(0),
             synced_changes: Cell::new(0),
             wanted: Cell::new(0),
+            cache_start: Cell::new(u64::MAX),
+            lacks_room: Cell::new(false),
             writer: RefCell::new(None),
             poison: RefCell::new(None),
             write_ended,
@@ -232,6 +287,9 @@ impl Inner {
 
     fn push(&self, change: Change, written: bool) {
         self.seen.borrow_mut().apply(&change);
+        if written {
+            self.disk.note(&change, false);
+        }
         let mut unsynced = self.disk.unsynced.borrow_mut();
         unsynced.push_back(Unsynced { change, written });
         self.changes.set(self.changes.get() + 1);
@@ -265,11 +323,16 @@ impl Inner {
             while self.disk.is_stalled.get() {
                 rt::sleep(Duration::from_millis(1)).await;
             }
-            if self.disk.is_full.get() {
+            if Device::Log.writable().await.is_err() {
+                self.lacks_room.set(true);
+                Device::Log.healthy().await;
+                self.lacks_room.set(false);
+            }
+            if self.disk.is_broken.get() {
                 self.disk.failed.set(true);
-                *self.poison.borrow_mut() = Some("no space left on device".to_string());
+                *self.poison.borrow_mut() = Some("input/output error".to_string());
                 for waiting in self.waiting.take() {
-                    (waiting.done)(Err(io::Error::other("no space left on device")));
+                    (waiting.done)(Err(io::Error::other("input/output error")));
                 }
                 return;
             }
@@ -281,7 +344,7 @@ impl Inner {
         for _ in self.synced_changes.get()..taken {
             let one = self.disk.unsynced.borrow_mut().pop_front();
             let one = one.expect("every change is there until it is synced");
-            self.disk.platter.borrow_mut().apply(&one.change);
+            self.disk.persist(&one.change);
         }
         self.synced_changes.set(taken);
         let last = self.disk.platter.borrow().last();
@@ -330,7 +393,11 @@ impl Log for DiskLog {
             return done(Err(error));
         }
         let sync = records.iter().any(|record| record.sync);
-        let at_once = !sync && log.waiting.borrow().is_empty();
+        log.disk.entries.appended(self.last(), &records);
+        log.cache_start
+            .update(|start| start.min(records[0].position.index));
+        let at_once =
+            !sync && log.waiting.borrow().is_empty() && Device::Log.health() != Health::Full;
         log.push(Change::Append(records), at_once);
         if at_once {
             log.disk.owes.set(true);
@@ -355,6 +422,8 @@ impl Log for DiskLog {
         let seen = self.0.seen.borrow();
         let first = seen.records.front().map_or(0, |one| one.position.index);
         let begin = range.start.saturating_sub(first) as usize;
+        let evicted = (self.synced() + 1).saturating_sub(self.0.disk.cache_entries as u64);
+        let cache_start = self.0.cache_start.get().max(evicted);
         let (mut bytes, mut read) = (0, Vec::new());
         for record in seen.records.iter().skip(begin) {
             bytes += record.payload.len();
@@ -362,7 +431,15 @@ impl Log for DiskLog {
             if past || (bytes > bytes_max && !read.is_empty()) {
                 break;
             }
-            read.push(record.clone());
+            // As in both backends, the disk does not store the sync flag.
+            let sync = match record.position.index < cache_start {
+                true => !sim::has(sim::Bug::ColdEntriesUnsynced),
+                false => record.sync,
+            };
+            read.push(Record {
+                sync,
+                ..record.clone()
+            });
         }
         Box::pin(async move {
             if sim::below(4) == 0 {
@@ -386,6 +463,11 @@ impl Log for DiskLog {
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         self.0.durable(None)
+    }
+
+    fn lacks_room(&self) -> Option<String> {
+        let lacks_room = self.0.lacks_room.get();
+        lacks_room.then(|| "no space left on device".to_string())
     }
 
     fn loss_kept(&self) -> io::Result<()> {

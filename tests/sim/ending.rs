@@ -11,6 +11,7 @@ use quorate::value::Digest;
 use crate::cluster::{Cluster, Machine, Session};
 use crate::history::Kind;
 use crate::nemesis;
+use crate::outages;
 use crate::record::Generations;
 use crate::workload::{Refusal, Worker};
 
@@ -30,6 +31,7 @@ pub async fn settle(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String
     for machine in &cluster.machines {
         machine.disk.sync_us_max.set(2000);
         machine.disk.is_stalled.set(false);
+        outages::end(machine);
     }
     let mut digests = Vec::new();
     let begun = Instant::now();
@@ -69,7 +71,7 @@ pub async fn settle(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String
 fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
     for machine in &cluster.machines {
         cluster.look(machine);
-        if machine.disk.is_full.replace(false) {
+        if machine.disk.is_broken.replace(false) {
             cluster.kill(machine);
         }
         cluster.power_up(machine);

@@ -14,29 +14,36 @@
 //! - every node has the same dataset at the same log index;
 //! - so no write was lost that was acknowledged at a level that promised to keep it.
 //!
+//! During the run, `durability` checks every acknowledgement against the disks.
+//!
 //! `cargo test --features sim --test sim` runs the seeds of every change. At length:
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`, from
 //! `QUORATE_SIM_SEED` on. One seed with everything the nodes say:
-//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`.
+//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`;
+//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`.
 //!
 //! Not simulated: the log's files and fjall (a model of what they promise stands in: `disk`), the
 //! kernel's TCP (`rt::sim::net`), client sockets, the turns of `node::Core` (followed in
 //! `node::simulated`), and threads: all cores of a node share the one.
 
+mod bad_disk;
 mod bugs;
 mod check;
 mod client;
 mod cluster;
 mod disk;
+mod durability;
 mod ending;
 mod eventual;
 #[path = "../history/mod.rs"]
 mod history;
 mod nemesis;
+mod outages;
 mod record;
 mod reply;
 mod run;
 mod seeds;
 mod stories;
+mod swarm;
 mod system;
 mod workload;

@@ -4,12 +4,15 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
+
 use quorate::rt::sim::net::{self, Way};
+use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
-use crate::stories;
 use crate::workload::Worker;
+use crate::{bad_disk, outages, stories};
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +29,7 @@ pub enum Fault {
     Stop,
     /// Power failures, of a minority or, at `high`, of all.
     Crash,
-    /// A disk is slow, or full until the next start.
+    /// A disk is slow, or fails until the next start.
     Disk,
     /// A wall clock jumps.
     Clock,
@@ -46,7 +49,32 @@ pub enum Fault {
     LateAnswer,
     /// The disks of a majority, for good: the node that has most begins a new cluster.
     LostMajority,
+    /// One disk stays full or stalled, and the cluster has to serve.
+    BadDisk,
+    /// A store completes no write for a while.
+    Stall(Device),
+    /// A store has no space for a while.
+    Full(Device),
+    /// Processes are suspended for a while.
+    Pause,
+    /// Links drop one direction for a while.
+    OneWay,
 }
+
+/// Faults that go on in the background. Those that matter most are listed twice.
+pub const OUTAGES: &[Fault] = &[
+    Fault::Stall(Device::Log),
+    Fault::Stall(Device::Log),
+    Fault::Stall(Device::Votes),
+    Fault::Stall(Device::Checkpoints),
+    Fault::Full(Device::Log),
+    Fault::Full(Device::Votes),
+    Fault::Full(Device::Checkpoints),
+    Fault::Pause,
+    Fault::Pause,
+    Fault::OneWay,
+    Fault::OneWay,
+];
 
 pub const ALL: &[Fault] = &[
     Fault::Partition,
@@ -69,6 +97,7 @@ pub const STORIES: &[Fault] = &[
     Fault::ForgottenTail,
     Fault::LateAnswer,
     Fault::LostMajority,
+    Fault::BadDisk,
 ];
 
 /// Does harm until `stop`, and ends what it has begun. Answers how many stories it told; who reads
@@ -100,6 +129,11 @@ pub async fn rage(
             Fault::Transfer => transfer(cluster),
             Fault::Members => members(cluster).await,
             Fault::Wipe => wipe(cluster),
+            Fault::Stall(device) => outages::degrade(cluster, device, Health::Stalled),
+            Fault::Full(device) => outages::degrade(cluster, device, Health::Full),
+            Fault::Pause => outages::suspend(cluster),
+            Fault::OneWay => outages::cut_one_way(cluster),
+            Fault::BadDisk => count(bad_disk::story(cluster, &reader).await),
             Fault::ForgottenTail => count(stories::forgotten_tail(cluster).await),
             Fault::ForgottenVote => count(stories::forgotten_vote(cluster).await),
             Fault::LateAnswer => count(stories::late_answer(cluster, &reader).await),
@@ -212,7 +246,7 @@ pub fn come_back(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
     rt::spawn(async move {
         pause(20, ms_max).await;
         cluster.power_up(&machine);
-        machine.disk.is_full.set(false);
+        machine.disk.is_broken.set(false);
         if !machine.is_up() {
             cluster.start(&machine);
         }
@@ -245,9 +279,13 @@ fn stop_one(cluster: &Rc<Cluster>) {
     };
     let (kept, stopped) = (cluster.clone(), machine.clone());
     let start = machine.starts.get();
+    let (left, has_left) = oneshot::channel();
     on_node(machine, move |running| async move {
         running.leave().await;
-        if stopped.is_up() && stopped.starts.get() == start {
+        let _ = left.send(());
+    });
+    rt::spawn(async move {
+        if has_left.await.is_ok() && stopped.is_up() && stopped.starts.get() == start {
             kept.kill(&stopped);
             come_back(&kept, &stopped, 500);
         }
@@ -256,16 +294,15 @@ fn stop_one(cluster: &Rc<Cluster>) {
 
 /// Whether `victim` may lose what it did not sync: the rest is a majority that has everything.
 fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
-    let level = cluster.setup.durability;
     let rest = cluster.machines.iter();
-    level == "high"
+    cluster.setup.is_durable()
         || rest
             .filter(|one| one.number != victim.number)
             .all(|one| one.is_sound())
 }
 
 fn crash(cluster: &Rc<Cluster>) {
-    let all = sim::below(4) == 0 && cluster.setup.durability == "high";
+    let all = sim::below(4) == 0 && cluster.setup.is_durable();
     let machines = match all {
         true => cluster.machines.clone(),
         false => vec![cluster.any().clone()],
@@ -282,7 +319,7 @@ fn disk(cluster: &Rc<Cluster>) {
     let machine = cluster.any();
     match sim::below(5) {
         0 => {
-            machine.disk.is_full.set(true);
+            machine.disk.is_broken.set(true);
             let (cluster, machine) = (cluster.clone(), machine.clone());
             rt::spawn(async move {
                 pause(100, 1500).await;
@@ -306,8 +343,8 @@ fn on_node<F>(machine: &Rc<Machine>, ask: impl FnOnce(Rc<quorate::node::simulate
 where
     F: Future<Output = ()> + 'static,
 {
-    if let Some(running) = machine.running() {
-        rt::spawn(ask(running));
+    if let (Some(process), Some(running)) = (machine.process(), machine.running()) {
+        sim::spawn_in(process, ask(running));
     }
 }
 
@@ -332,6 +369,7 @@ async fn members(cluster: &Rc<Cluster>) {
         return;
     }
     cluster.changes.set(cluster.changes.get() + 1);
+    cluster.has_changed_voters.set(true);
     let kept = cluster.clone();
     let id = cluster.any().node_id();
     let asked = cluster.any().clone();

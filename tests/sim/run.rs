@@ -4,13 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures::future::join;
+use futures::future::{join, join_all};
 
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::check;
 use crate::cluster::{Cluster, Setup};
+use crate::durability;
 use crate::ending;
 use crate::nemesis::{self, Fault};
 use crate::record::{Counts, History};
@@ -22,6 +23,8 @@ pub struct Plan {
     pub seed: u64,
     pub setup: Setup,
     pub faults: Vec<Fault>,
+    /// How many nemeses draw from `faults` concurrently.
+    pub nemeses: usize,
     /// Virtual time under load and faults.
     pub length: Duration,
     pub bug: Option<Bug>,
@@ -63,6 +66,9 @@ impl Plan {
             has_witness: false,
             has_zones: false,
             is_eventual: false,
+            log_cache_entries: usize::MAX,
+            mixes_levels: false,
+            checks_disks: true,
         };
         let mut faults: Vec<Fault> = nemesis::ALL.to_vec();
         faults.retain(|_| below(2) == 0);
@@ -73,6 +79,7 @@ impl Plan {
             seed,
             setup,
             faults,
+            nemeses: 1,
             length: Duration::from_secs(5),
             bug: None,
         }
@@ -93,8 +100,12 @@ impl Plan {
                 has_witness: false,
                 has_zones: false,
                 is_eventual: false,
+                log_cache_entries: usize::MAX,
+                mixes_levels: false,
+                checks_disks: true,
             },
             faults: faults.to_vec(),
+            nemeses: 1,
             length: Duration::from_secs(8),
             bug: None,
         }
@@ -140,6 +151,9 @@ impl Plan {
 
     async fn act(self, history: Rc<History>) -> Result<Outcome, String> {
         let cluster = Cluster::new(self.setup.clone());
+        if self.setup.checks_disks {
+            durability::watch(&cluster);
+        }
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
             cluster.start(machine);
@@ -172,9 +186,9 @@ impl Plan {
             stop.set(true);
         };
         let reader = |home| worker(home, 1000 + history.unique());
-        let rage = nemesis::rage(&cluster, &self.faults, &stop, reader);
+        let rage = |_| nemesis::rage(&cluster, &self.faults, &stop, &reader);
         // Nothing is healed before the last fault has come to its end.
-        let (stories, ()) = join(rage, watched).await;
+        let (stories, ()) = join(join_all((0..self.nemeses).map(rage)), watched).await;
         let settled = ending::settle(&cluster, &clients).await;
         let (asked, generations) = (history.counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
@@ -188,7 +202,7 @@ impl Plan {
             asked,
             digest,
             elections: terms.map(|one| one.state().term).max().unwrap_or(0),
-            stories,
+            stories: stories.iter().sum(),
         })
     }
 }

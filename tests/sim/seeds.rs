@@ -9,9 +9,10 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::nemesis::{ALL, Fault, STORIES};
+use crate::nemesis::{ALL, Fault, OUTAGES, STORIES};
 use crate::record::Counts;
 use crate::run::{Outcome, Plan};
+use crate::swarm;
 
 /// Seeds that every change runs.
 const SEEDS: u64 = 200;
@@ -32,19 +33,19 @@ const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
 const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 
 fn say(plan: &Plan) -> String {
-    format!(
-        "seed {}: {} nodes, {} cores, {}, {:?}",
-        plan.seed, plan.setup.nodes, plan.setup.cores, plan.setup.durability, plan.faults
-    )
+    format!("seed {}: {:?}, {:?}", plan.seed, plan.setup, plan.faults)
+}
+
+fn plan(seed: u64) -> Plan {
+    narrowed(Plan::of(seed))
 }
 
 /// The plan of a seed, narrowed as the environment asks: `QUORATE_SIM_FAULTS=Crash,Kill`,
 /// `QUORATE_SIM_DURABILITY=low`, `QUORATE_SIM_LEASE=1`. Stories are told of three nodes.
-fn plan(seed: u64) -> Plan {
-    let mut plan = Plan::of(seed);
+pub fn narrowed(mut plan: Plan) -> Plan {
     if let Ok(names) = std::env::var("QUORATE_SIM_FAULTS") {
         let fault = |name: &str| {
-            let mut all = ALL.iter().chain(STORIES);
+            let mut all = ALL.iter().chain(OUTAGES).chain(STORIES);
             let found = all.find(|fault| name == format!("{fault:?}"));
             *found.unwrap_or_else(|| panic!("no fault is named `{name}`"))
         };
@@ -54,17 +55,31 @@ fn plan(seed: u64) -> Plan {
         }
     }
     if let Ok(level) = std::env::var("QUORATE_SIM_DURABILITY") {
-        let levels = ["low", "medium", "high"];
+        let levels = ["low", "medium", "high", "all"];
         let found = levels.into_iter().find(|one| *one == level);
         plan.setup.durability = found.expect("a level");
     }
-    plan.setup.reads_by_lease = number("QUORATE_SIM_LEASE", 0) > 0;
+    plan.setup.reads_by_lease |= number("QUORATE_SIM_LEASE", 0) > 0;
     plan
 }
 
 /// Runs seeds on all cores of this machine: each has to hold, and all together have to be served, but
 /// where they are too few to say so or the faults are chosen.
 fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
+    let (held, asked) = run_all(seeds, steps_max, plan, serves_under_faults);
+    let speaks = held >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
+    let serve = asked.has_acknowledged(ACKNOWLEDGED_PERCENT);
+    assert!(serve || !speaks, "too few acknowledged: {asked:?}");
+    assert!(asked.evicted > 0 || !speaks, "nothing made room: {asked:?}");
+}
+
+/// Runs seeds on all cores; each has to hold and to pass `judge`. Returns their number and their requests.
+pub fn run_all(
+    seeds: std::ops::Range<u64>,
+    steps_max: u64,
+    plan: impl Fn(u64) -> Plan + Sync,
+    judge: fn(Outcome) -> Result<Outcome, String>,
+) -> (u64, Counts) {
     let (next, steps) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
     let asked = Mutex::new(Counts::default());
     let (held, failures) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -78,7 +93,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> 
                         return;
                     }
                     let plan = plan(seed);
-                    match plan.run().and_then(serves_under_faults) {
+                    match plan.run().and_then(judge) {
                         Ok(outcome) => {
                             steps.fetch_add(outcome.steps, Ordering::Relaxed);
                             asked.lock().unwrap().add(outcome.asked);
@@ -97,13 +112,10 @@ fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> 
         }
     });
     let (asked, failures) = (asked.into_inner().unwrap(), failures.into_inner());
-    eprintln!("{} steps, {asked:?}", steps.into_inner());
+    let (held, steps) = (held.into_inner(), steps.into_inner());
+    eprintln!("{held} seeds, {steps} steps, {asked:?}");
     assert_eq!(failures, 0, "so many seeds failed");
-    let speaks =
-        held.into_inner() >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
-    let serve = asked.has_acknowledged(ACKNOWLEDGED_PERCENT);
-    assert!(serve || !speaks, "too few acknowledged: {asked:?}");
-    assert!(asked.evicted > 0 || !speaks, "nothing made room: {asked:?}");
+    (held, asked)
 }
 
 /// Faults make requests wait; they are no reason to refuse most of them.
@@ -117,7 +129,7 @@ fn serves_under_faults(outcome: Outcome) -> Result<Outcome, String> {
     }
 }
 
-fn number(name: &str, usual: u64) -> u64 {
+pub fn number(name: &str, usual: u64) -> u64 {
     let text = std::env::var(name).ok();
     text.map_or(usual, |text| text.parse().expect(name))
 }
@@ -157,7 +169,7 @@ fn seeds_hold_with_a_witness_or_zones() {
 }
 
 /// Runs a plan that has to tell its story, and to hold.
-fn expect_told(plan: &Plan) {
+pub fn expect_told(plan: &Plan) {
     let outcome = plan.run();
     let told = outcome.as_ref().is_ok_and(|outcome| outcome.stories > 0);
     assert!(told, "{}: {outcome:?}", say(plan));
@@ -208,8 +220,7 @@ fn a_majority_lost_for_good_is_recovered() {
 
 #[test]
 fn a_seed_is_the_same_run_each_time() {
-    for seed in [1, 2, 3] {
-        let plan = Plan::of(seed);
+    for plan in (1..=3).flat_map(|seed| [Plan::of(seed), swarm::plan(seed)]) {
         assert_eq!(plan.run(), plan.run(), "{}", say(&plan));
     }
 }
@@ -234,7 +245,11 @@ fn one_seed() {
             .with(lines.with_filter(filter))
             .init();
     }
-    let plan = plan(number("QUORATE_SIM_SEED", 0));
+    let seed = number("QUORATE_SIM_SEED", 0);
+    let plan = match number("QUORATE_SIM_SWARM", 0) {
+        0 => plan(seed),
+        _ => swarm::plan(seed),
+    };
     eprintln!("{}", say(&plan));
     let outcome = plan.run().unwrap_or_else(|why| panic!("{why}"));
     eprintln!("{outcome:?}");

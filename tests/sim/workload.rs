@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Session};
+use crate::durability;
 use crate::history::{Event, Kind, Part};
 use crate::record::{Act, Generations, Given, History, KEYS, Popped, Single};
 use crate::reply::Reply;
@@ -41,7 +42,7 @@ fn judge(cluster: &Cluster, reply: Result<Reply, String>, request: &str) -> Resu
             match word {
                 "UNCERTAIN" => refused(Kind::Info, error),
                 "CLUSTERDOWN" | "LOADING" | "BUSY" | "SHUTDOWN" | "MISCONF" | "TRYAGAIN"
-                | "EXECABORT" => refused(Kind::Fail, error),
+                | "NOREPLICAS" | "EXECABORT" => refused(Kind::Fail, error),
                 _ => {
                     cluster.alarm(format!("{request}: {error}"));
                     refused(Kind::Info, error)
@@ -112,7 +113,8 @@ impl Worker {
     }
 
     async fn once(&self, session: &Session) -> Result<(), Refusal> {
-        match sim::below(15) {
+        match sim::below(17) {
+            15.. => self.marker(session).await,
             0..5 => self.single(session).await,
             14 => self.caches(session).await,
             5..8 => self.lists(session).await,
@@ -120,6 +122,23 @@ impl Worker {
             10..12 => self.groups(session).await,
             _ => self.texts(session).await,
         }
+    }
+
+    /// Writes a value that can be found in the log, and checks the disks when the reply comes.
+    async fn marker(&self, session: &Session) -> Result<(), Refusal> {
+        let setup = &self.cluster.setup;
+        let marker = format!("<marker:{}>", self.history.unique());
+        let (mut request, mut level) = (format!("SET marker {marker}"), setup.durability);
+        if setup.mixes_levels && sim::below(2) == 0 {
+            level = ["high", "high", "all"][sim::below(3) as usize];
+            request = format!("WITH DURABILITY {level} {request}");
+        }
+        let reply = self.ask(session, &[request]).await;
+        self.history.count(kind_of(&reply));
+        if reply.is_ok() && setup.checks_disks {
+            durability::check_reply(&self.cluster, &marker, level);
+        }
+        reply.map(drop)
     }
 
     /// A key of those that are in use.
@@ -337,7 +356,7 @@ impl Worker {
         match reply? {
             Reply::Nil if self.cluster.setup.is_full => self.history.note_eviction(),
             // It may have been lost with a disk.
-            Reply::Nil if self.cluster.setup.durability != "high" => {}
+            Reply::Nil if !self.cluster.setup.is_durable() => {}
             Reply::Text(text) if text == number.to_string() => {}
             other => self.cluster.alarm(format!("{request}: {other:?}")),
         }

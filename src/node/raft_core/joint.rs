@@ -210,6 +210,10 @@ impl Joint {
     /// committed, so its own log may lag, and startup takes a log that ends before the checkpoint for
     /// one that lost files.
     async fn sync_log(&self, index: u64) -> io::Result<()> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::CheckpointAheadOfLog) {
+            return Ok(());
+        }
         let Some(log) = &self.log else {
             return Ok(());
         };

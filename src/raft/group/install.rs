@@ -45,6 +45,14 @@ impl Group {
         };
         let last = meta.last_log_id;
         let checkpoint = Snapshot { meta, snapshot };
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::InstallInBackground) {
+            let raft = self.raft.clone();
+            crate::rt::spawn(
+                async move { drop(raft.install_full_snapshot(vote, checkpoint).await) },
+            );
+            return Ok(SnapshotResponse::new(vote));
+        }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
         let answer = installed.map_err(|error| io::Error::other(error.to_string()))?;
         // openraft answers at once if it knows these entries to be committed, even while they are

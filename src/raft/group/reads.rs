@@ -67,6 +67,13 @@ impl Group {
     /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] at once where the lease has
     /// run out.
     pub async fn read_lease(&self) -> Result<u64, Unavailable> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::LeaseNeverExpires)
+            && self.is_leader()
+            && !self.has_quorum()
+        {
+            return self.applied_index().ok_or(Unavailable::NoLeader);
+        }
         match self.index_alone() {
             Some(index) => Ok(index),
             None if self.has_asked_for_a_successor() => self.read_round(None).await,

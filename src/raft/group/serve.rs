@@ -28,6 +28,8 @@ impl Group {
         let answer = self.raft.append_entries(request).await;
         let answer = answer.map_err(unanswered)?;
         if let (AppendEntriesResponse::Success, Some(last)) = (&answer, last) {
+            #[cfg(feature = "sim")]
+            crate::raft::probe::report_answer(vote, Some(last));
             self.assert_written(vote, last);
         }
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
@@ -38,6 +40,11 @@ impl Group {
 
     /// Nothing is acknowledged to the leader of `vote` that storage has not completed.
     fn assert_written(&self, vote: Vote, last: LogId) {
+        // The simulator has to find this one without the assertion.
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::VoteOvertakesAppends) {
+            return;
+        }
         assert!(
             !self.pending.is_writing(vote, last) || self.is_in_checkpoint(last),
             "entry {last} was about to be acknowledged before it was written"
@@ -58,7 +65,14 @@ impl Group {
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
         self.refuse_votes(self.conduct.votes_for(request.last_log_id))?;
-        self.raft.vote(request).await.map_err(unanswered)
+        #[cfg(feature = "sim")]
+        let request = crate::raft::probe::vote_request(request);
+        let answer = self.raft.vote(request).await.map_err(unanswered)?;
+        #[cfg(feature = "sim")]
+        if answer.vote_granted {
+            crate::raft::probe::report_answer(answer.vote, None);
+        }
+        Ok(answer)
     }
 
     /// A future candidate's question whether it would get this node's vote.
@@ -70,6 +84,8 @@ impl Group {
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
         self.refuse_votes(self.conduct.votes_for(request.last_log_id))?;
+        #[cfg(feature = "sim")]
+        let request = crate::raft::probe::vote_request(request);
         self.raft.pre_vote(request).await.map_err(unanswered)
     }
 

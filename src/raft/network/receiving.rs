@@ -300,8 +300,14 @@ async fn install(
     if meta.last_log_id > committed && index(meta.last_log_id) <= index(committed) {
         return Err("the checkpoint contradicts what is committed here".into());
     }
+    #[cfg(feature = "sim")]
+    let last = meta.last_log_id;
     let checkpoint = Snapshot { meta, snapshot };
     let installed = group.answer_install(vote, checkpoint).await;
+    #[cfg(feature = "sim")]
+    if installed.as_ref().is_ok_and(|answer| answer.vote == vote) {
+        crate::raft::probe::report_answer(vote, last);
+    }
     installed.map_err(|error| error.to_string())
 }
 

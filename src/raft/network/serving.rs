@@ -428,6 +428,8 @@ async fn heartbeat(
     match select(appended, looked).await {
         Either::Left((answer, _)) => answer,
         Either::Right((true, _)) => {
+            #[cfg(feature = "sim")]
+            crate::raft::probe::report_answer(vote, None);
             serving.group.hear_leader();
             written(
                 Ok::<_, String>(AppendEntriesResponse::Success),

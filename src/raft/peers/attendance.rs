@@ -144,6 +144,10 @@ impl Attendance {
 impl Shared {
     /// Resolves once the leader's log is durable up to `index`; never if it fails or loses the entry.
     async fn synced(&self, index: u64, is_committed: bool) {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::WitnessAheadOfData) {
+            return;
+        }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
         // No client waits for the witness then, so one sync can cover many entries.
         if is_committed && log().is_some_and(|log| log.synced() < index) {

@@ -18,6 +18,7 @@
 pub mod net;
 pub mod park;
 pub mod scratch;
+pub mod storage;
 mod tasks;
 
 use std::cell::{Cell, RefCell};
@@ -60,6 +61,24 @@ pub enum Bug {
     NoReadsAfterElection,
     /// Eventual databases forget deletes that not every node has.
     ForgetDeletes,
+    /// A vote is saved without waiting for earlier appends.
+    VoteOvertakesAppends,
+    /// Entries that are read back from disk do not ask followers for a sync.
+    ColdEntriesUnsynced,
+    /// A leader counts itself towards the quorum before its append has completed.
+    LeaderCountsPendingAppend,
+    /// A vote counts as saved when its write has begun.
+    VoteSavedInBackground,
+    /// A vote is granted whatever the candidate's log.
+    VoteForShorterLog,
+    /// A received checkpoint is acknowledged when its installation has begun.
+    InstallInBackground,
+    /// A leader serves lease reads until it hears of another one.
+    LeaseNeverExpires,
+    /// A checkpoint is published before the log is durable up to it.
+    CheckpointAheadOfLog,
+    /// A witness is sent entries that no data node has synced.
+    WitnessAheadOfData,
 }
 
 struct World {
@@ -76,6 +95,7 @@ struct World {
     steps: Cell<u64>,
     bug: Cell<Option<Bug>>,
     net: net::Net,
+    devices: RefCell<BTreeMap<(u64, storage::Device), storage::Health>>,
 }
 
 thread_local! {
@@ -107,6 +127,7 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         steps: Cell::new(0),
         bug: Cell::new(None),
         net: net::Net::default(),
+        devices: RefCell::default(),
     }));
     WORLD.with(|slot| *slot.borrow_mut() = Some(world));
     CLOCK_NS.set(Some(world.now_ns.get()));
@@ -205,9 +226,24 @@ pub fn start_process(machine: u64, future: impl Future<Output = ()> + 'static) -
     let number = world.process_next.get();
     world.process_next.set(number + 1);
     let process = Process { machine, number };
-    let refused = world.tasks.borrow_mut().add(process, Box::pin(future));
-    drop(refused);
+    spawn_in(process, future);
     process
+}
+
+/// Starts a task that pauses and dies with `process`.
+pub fn spawn_in(process: Process, future: impl Future<Output = ()> + 'static) {
+    let refused = world().tasks.borrow_mut().add(process, Box::pin(future));
+    drop(refused);
+}
+
+/// Runs no task of `process` until [`resume`], as after SIGSTOP. Its sockets stay open.
+pub fn suspend(process: Process) {
+    world().tasks.borrow_mut().suspend(process);
+}
+
+/// Undoes [`suspend`].
+pub fn resume(process: Process) {
+    world().tasks.borrow_mut().resume(process);
 }
 
 /// Ends a process where it stands. Its kernel closes its sockets; where the whole machine goes

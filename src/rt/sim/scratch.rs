@@ -18,9 +18,12 @@ impl Scratch {
     }
 
     /// # Errors
-    /// None.
+    /// If the disk is full.
     pub async fn write(&self, bytes: Vec<u8>, offset: u64) -> (io::Result<()>, Vec<u8>) {
         super::Sleep::new(Duration::from_micros(20 + super::below(500))).await;
+        if let Err(full) = super::storage::Device::Checkpoints.writable().await {
+            return (Err(full), bytes);
+        }
         let mut file = self.0.borrow_mut();
         let end = offset as usize + bytes.len();
         let length = file.len().max(end);

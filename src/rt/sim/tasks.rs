@@ -21,6 +21,8 @@ pub(super) struct Tasks {
     all: BTreeMap<u64, (Process, Option<Task>)>,
     next: u64,
     dead: BTreeSet<Process>,
+    /// Suspended processes, with their tasks that were woken meanwhile.
+    suspended: BTreeMap<Process, BTreeSet<u64>>,
 }
 
 thread_local! {
@@ -76,6 +78,10 @@ impl Tasks {
             let Some((process, task)) = self.all.get_mut(&id) else {
                 continue;
             };
+            if let Some(woken) = self.suspended.get_mut(process) {
+                woken.insert(id);
+                continue;
+            }
             let Some(task) = task.take() else { continue };
             return Some((id, *process, task, Waker::from(Arc::new(Alarm(id)))));
         }
@@ -90,6 +96,15 @@ impl Tasks {
             }
             None => Some(task),
         }
+    }
+
+    pub fn suspend(&mut self, process: Process) {
+        self.suspended.entry(process).or_default();
+    }
+
+    pub fn resume(&mut self, process: Process) {
+        let woken = self.suspended.remove(&process).unwrap_or_default();
+        READY.with(|ready| ready.borrow_mut().extend(woken));
     }
 
     pub fn forget(&mut self, id: u64) {

@@ -1,0 +1,65 @@
+//! Reports a node's promises to the simulator at the moment they are made (feature `sim` only).
+
+use std::cell::{Cell, RefCell};
+
+use openraft::raft::VoteRequest;
+
+use super::codec;
+use super::types::{LogId, Types, Vote};
+use crate::log::{Position, Record};
+use crate::rt::sim::{self, Bug};
+
+/// What the running task's node is about to tell others.
+#[derive(Debug, Clone, Copy)]
+pub enum Promise {
+    /// It has granted this vote, or follows this leader: term and node id.
+    Vote((u64, u64)),
+    /// It has the leader's log up to here.
+    Replicated(Position),
+    /// The log is committed up to here, so clients may be answered.
+    Committed(Position),
+}
+
+type Observer = Box<dyn Fn(Promise)>;
+
+thread_local! {
+    static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
+    static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
+}
+
+/// Calls `observer` for every promise in this thread's simulation.
+pub fn observe(observer: impl Fn(Promise) + 'static) {
+    OBSERVER.set(Some(Box::new(observer)));
+}
+
+/// Term and node id of a vote in its stored form.
+pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
+    let leader = codec::decode_vote(stored).ok()?.leader_id;
+    Some((leader.term, leader.node_id))
+}
+
+pub(super) fn report(promise: Promise) {
+    OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(promise)));
+}
+
+/// Reports a positive answer to the sender of `vote`, for its log up to `last`.
+pub(super) fn report_answer(vote: Vote, last: Option<LogId>) {
+    report(Promise::Vote((vote.leader_id.term, vote.leader_id.node_id)));
+    if let Some(last) = last {
+        report(Promise::Replicated(last.into()));
+    }
+}
+
+/// Whether this is the first append of `records` on any node, and so their leader's.
+pub(super) fn is_first_append(records: &[Record]) -> bool {
+    let last = records.last().map(|record| record.position);
+    NEWEST.replace(NEWEST.get().max(last)) < last
+}
+
+/// The request as a voter sees it: with [`Bug::VoteForShorterLog`], from the longest possible log.
+pub(super) fn vote_request(mut request: VoteRequest<Types>) -> VoteRequest<Types> {
+    if sim::has(Bug::VoteForShorterLog) {
+        request.last_log_id = Some(LogId::new(request.vote.leader_id, 0));
+    }
+    request
+}

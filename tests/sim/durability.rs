@@ -1,0 +1,186 @@
+//! Checks every acknowledgement against the simulated disks at the moment it is given.
+//!
+//! A history checker sees a premature acknowledgement only if the right machines also crash inside the
+//! window. These checks need no crash:
+//! - a vote or an append is answered only when it is on the answering node's disk;
+//! - an entry is committed only when a quorum has it, at the durability that its leader asked for;
+//! - a client's write is answered only when a quorum has it, at the durability that the client asked for;
+//! - no other entry is ever committed at the index of a durable one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quorate::log::{Position, Record};
+use quorate::raft::probe::{self, Promise};
+use quorate::rt::sim;
+
+use crate::cluster::{Cluster, Machine};
+use crate::nemesis::all_are_voters;
+
+/// Every entry that any leader has created, and which of them are committed.
+#[derive(Default)]
+pub struct Entries {
+    created: RefCell<BTreeMap<Position, Entry>>,
+    /// By index.
+    committed: RefCell<Vec<Position>>,
+    /// A forced recovery has shrunk the cluster, and it has not grown back yet.
+    pub is_recovering: Cell<bool>,
+}
+
+struct Entry {
+    /// As its leader appended it.
+    record: Record,
+    previous: Option<Position>,
+    /// The last entry up to this one that has to be synced.
+    last_synced: Option<Position>,
+}
+
+impl Entries {
+    /// Notes an append to any log. The first append of an entry is its leader's.
+    pub fn appended(&self, mut previous: Option<Position>, records: &[Record]) {
+        let mut created = self.created.borrow_mut();
+        for record in records {
+            let inherited = previous.and_then(|at| created.get(&at)?.last_synced);
+            created.entry(record.position).or_insert_with(|| Entry {
+                record: record.clone(),
+                previous,
+                last_synced: record.sync.then_some(record.position).or(inherited),
+            });
+            previous = Some(record.position);
+        }
+    }
+
+    /// What a log that is acknowledged up to `last` has to have: positions, and whether synced.
+    fn owed(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
+        let synced = self.created.borrow()[&last].last_synced;
+        std::iter::once((last, false)).chain(synced.map(|at| (at, true)))
+    }
+
+    /// Extends the committed log to `last`. `Ok(false)` if it has that entry already.
+    fn commit(&self, last: Position) -> Result<bool, String> {
+        let (created, mut committed) = (self.created.borrow(), self.committed.borrow_mut());
+        let is_new = |at: &Position| committed.get(at.index as usize) != Some(at);
+        let chain = std::iter::successors(Some(last), |at| created[at].previous);
+        let new: Vec<Position> = chain.take_while(is_new).collect();
+        let Some(first) = new.last() else {
+            return Ok(false);
+        };
+        // A crash of the majority may take entries that nobody asked to sync.
+        let mut replaced = committed.drain(first.index as usize..);
+        if let Some(lost) = replaced.find(|at| created[at].record.sync) {
+            return Err(format!("committed {last:?} over the committed {lost:?}"));
+        }
+        drop(replaced);
+        committed.extend(new.iter().rev());
+        Ok(true)
+    }
+
+    /// The committed entry that contains the end of `marker`, which may span two of them.
+    fn find(&self, marker: &str) -> Option<Position> {
+        let (created, committed) = (self.created.borrow(), self.committed.borrow());
+        let payload = |at: Position| &created[&at].record.payload[..];
+        let found = committed.windows(2).rfind(|pair| {
+            let before = payload(pair[0]);
+            let tail = &before[before.len().saturating_sub(marker.len() - 1)..];
+            let bytes = [tail, payload(pair[1])].concat();
+            memchr::memmem::find(&bytes, marker.as_bytes()).is_some()
+        });
+        found.map(|pair| pair[1])
+    }
+}
+
+/// Checks the promises of `cluster`'s nodes for the rest of the simulation.
+pub fn watch(cluster: &Rc<Cluster>) {
+    let cluster = Rc::downgrade(cluster);
+    probe::observe(move |promise| {
+        let Some(cluster) = cluster.upgrade() else {
+            return;
+        };
+        let machine = cluster.machine(sim::current().machine);
+        if let Err(why) = check(&cluster, machine, promise) {
+            cluster.alarm(format!("durability: node {} {why}", machine.number));
+        }
+    });
+}
+
+fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), String> {
+    let entries = &cluster.entries;
+    match promise {
+        Promise::Vote(vote) if machine.durable_vote() < Some(vote) => {
+            Err(format!("answered for vote {vote:?} before saving it"))
+        }
+        Promise::Vote(_) => Ok(()),
+        Promise::Replicated(last) => {
+            // A later leader may have truncated it while the answer was queued.
+            let lacks = |&(at, synced): &(Position, bool)| {
+                !machine.has(at, synced) && !machine.disk.has_truncated(at)
+            };
+            match entries.owed(last).find(lacks) {
+                Some((at, _)) => Err(format!("acknowledged {at:?}, which is not on its disk")),
+                None => Ok(()),
+            }
+        }
+        Promise::Committed(last) => {
+            if !entries.commit(last)? {
+                return Ok(());
+            }
+            let mut owed = entries.owed(last);
+            let checked = owed.try_for_each(|(at, synced)| check_quorum(cluster, at, synced));
+            checked.map_err(|why| format!("committed {why}"))
+        }
+    }
+}
+
+fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), String> {
+    let quorum = match cluster.entries.is_recovering.get() {
+        true => 1,
+        false => cluster.machines.len() / 2 + 1,
+    };
+    let holders = cluster.machines.iter().filter(|one| one.has(at, synced));
+    let holders: Vec<u64> = holders.map(|one| one.number).collect();
+    match holders.len() >= quorum {
+        true => Ok(()),
+        false => Err(format!("{at:?}, which is only on disks {holders:?}")),
+    }
+}
+
+/// A client has just been answered for the write of `marker` at `level`.
+pub fn check_reply(cluster: &Cluster, marker: &str, level: &str) {
+    let checked = cluster.entries.find(marker);
+    let checked = checked.ok_or_else(|| "no committed entry".to_string());
+    let checked = checked.and_then(|at| {
+        check_quorum(cluster, at, matches!(level, "high" | "all"))?;
+        let needs_all = level == "all" && !cluster.has_changed_voters.get();
+        match cluster.with_data().find(|one| !one.has(at, true)) {
+            Some(one) if needs_all => Err(format!("{at:?}, which disk {} lacks", one.number)),
+            _ => Ok(()),
+        }
+    });
+    if let Err(why) = checked {
+        cluster.alarm(format!("durability: +OK at {level} for {marker}: {why}"));
+    }
+}
+
+/// What has to hold on the disks at any time, so that a crash now would leave a cluster that restarts.
+pub fn check_disks(cluster: &Cluster, machine: &Machine) -> Result<(), String> {
+    let entries = &cluster.entries;
+    if entries.is_recovering.get() && all_are_voters(cluster) && machine.leads() {
+        let is_everywhere = |one: &Rc<Machine>| one.synced_end() >= machine.end();
+        let is_whole = cluster.machines.iter().all(is_everywhere);
+        entries.is_recovering.set(!is_whole);
+    }
+    if machine.is_witness {
+        let had = |one: &Machine, at| one.has(at, true) || one.disk.has_truncated(at);
+        let is_alone = |at: &Position| !cluster.with_data().any(|one| had(one, *at));
+        return match machine.disk.end().filter(is_alone) {
+            Some(at) => Err(format!("only the witness has {at:?} on disk")),
+            None => Ok(()),
+        };
+    }
+    let log_index = machine.disk.synced_end().map(|end| end.index);
+    match machine.own_checkpoint_index() {
+        index if index > log_index => Err(format!("checkpoint {index:?} is ahead of the log")),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,136 @@
+//! Swarm testing: each seed draws its own topology, levels and mix of faults, and the faults overlap.
+//!
+//! A quorum may be down for most of such a run, so these seeds are held to safety and to recovery once
+//! the faults end. `seeds.rs` holds runs with one fault at a time to availability as well.
+
+use std::time::Duration;
+
+use quorate::rt::sim::Bug;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::cluster::Setup;
+use crate::nemesis::{ALL, Fault, OUTAGES};
+use crate::run::Plan;
+use crate::seeds::{narrowed, number, run_all};
+
+/// Seeds that every change runs.
+const SEEDS: u64 = 200;
+
+/// The plan that `seed` stands for.
+pub fn plan(seed: u64) -> Plan {
+    let mut dice = StdRng::seed_from_u64(seed);
+    let (shards, dedicated) = (dice.random_range(1..=4), dice.random_ratio(1, 3));
+    let setup = Setup {
+        nodes: [3, 3, 3, 5][dice.random_range(0..4)],
+        cores: shards + usize::from(dedicated),
+        dedicated,
+        durability: ["low", "medium", "high", "high", "high", "all"][dice.random_range(0..6)],
+        reads_by_lease: dice.random_ratio(1, 3),
+        is_full: dice.random_ratio(1, 4),
+        has_witness: dice.random_ratio(1, 4),
+        has_zones: dice.random_ratio(1, 4),
+        log_cache_entries: [0, 8, usize::MAX][dice.random_range(0..3)],
+        mixes_levels: true,
+        ..Plan::of_three(seed, &[]).setup
+    };
+    // Drawn with replacement: a kind that comes twice is twice as frequent.
+    let mut faults = vec![Fault::Checkpoint; dice.random_range(0..3)];
+    for kinds in [ALL, OUTAGES] {
+        for _ in 0..dice.random_range(1..=4) {
+            faults.push(kinds[dice.random_range(0..kinds.len())]);
+        }
+    }
+    narrowed(Plan {
+        seed,
+        setup,
+        faults,
+        nemeses: dice.random_range(1..=2),
+        length: Duration::from_secs(8),
+        bug: None,
+    })
+}
+
+#[test]
+fn swarm_seeds_hold() {
+    let seeds = number("QUORATE_SIM_SEEDS", SEEDS);
+    let (_, asked) = run_all(0..seeds, u64::MAX, plan, Ok);
+    assert!(
+        asked.acknowledged > 100 * seeds,
+        "too little load: {asked:?}"
+    );
+}
+
+#[test]
+#[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
+fn swarm_at_length() {
+    let first = number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = number("QUORATE_SIM_STEPS", 20_000_000);
+    run_all(first..u64::MAX, steps_max, plan, Ok);
+}
+
+/// The seeds of `swarm_seeds_hold`, in order, have to expose `bug` with one of `symptoms`.
+fn expect_found(bug: Bug, symptoms: &[&str]) {
+    let found = (0..SEEDS).find_map(|seed| {
+        let bug = Some(bug);
+        let why = Plan { bug, ..plan(seed) }.run().err()?;
+        let is_symptom = symptoms.iter().any(|symptom| why.contains(symptom));
+        is_symptom.then_some((seed, why))
+    });
+    let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS} seeds"));
+    eprintln!(
+        "{bug:?}: found by seed {seed}: {}",
+        why.lines().next().unwrap()
+    );
+}
+
+#[test]
+fn finds_a_vote_that_overtakes_appends() {
+    expect_found(Bug::VoteOvertakesAppends, &["is not on its disk"]);
+}
+
+#[test]
+fn finds_a_lost_sync_flag() {
+    expect_found(Bug::ColdEntriesUnsynced, &["is not on its disk"]);
+}
+
+#[test]
+fn finds_a_leader_that_counts_its_pending_append() {
+    expect_found(Bug::LeaderCountsPendingAppend, &["is only on disks"]);
+}
+
+#[test]
+fn finds_a_vote_granted_before_it_is_saved() {
+    expect_found(Bug::VoteSavedInBackground, &["before saving it"]);
+}
+
+#[test]
+fn finds_a_vote_for_a_shorter_log() {
+    let symptoms = [
+        "over the committed",
+        "not linearizable",
+        "raft core panicked",
+    ];
+    expect_found(Bug::VoteForShorterLog, &symptoms);
+}
+
+#[test]
+fn finds_a_checkpoint_acknowledged_before_it_is_installed() {
+    expect_found(Bug::InstallInBackground, &["is not on its disk"]);
+}
+
+#[test]
+fn finds_a_lease_that_never_expires() {
+    let symptoms = ["not linearizable", "not strictly serializable"];
+    expect_found(Bug::LeaseNeverExpires, &symptoms);
+}
+
+#[test]
+fn finds_a_checkpoint_ahead_of_the_log() {
+    expect_found(Bug::CheckpointAheadOfLog, &["is ahead of the log"]);
+}
+
+#[test]
+fn finds_a_witness_ahead_of_the_data_nodes() {
+    expect_found(Bug::WitnessAheadOfData, &["only the witness has"]);
+}
