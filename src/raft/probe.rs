@@ -18,11 +18,14 @@ pub enum Promise {
     Replicated(Position),
     /// The log is committed up to here, so clients may be answered.
     Committed(Position),
+    /// Reads that arrived when `committed` was committed somewhere may run at `index`.
+    ReadIndex { committed: Position, index: u64 },
 }
 
 type Observer = Box<dyn Fn(Promise)>;
 
 thread_local! {
+    static COMMITTED: Cell<Option<Position>> = const { Cell::new(None) };
     static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
@@ -38,7 +41,20 @@ pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
     Some((leader.term, leader.node_id))
 }
 
+/// Runs `round`, which finds a read index, and reports its result.
+pub async fn read_round(round: impl Future<Output = Option<u64>>) -> Option<u64> {
+    let committed = COMMITTED.get();
+    let index = round.await?;
+    if let Some(committed) = committed {
+        report(Promise::ReadIndex { committed, index });
+    }
+    Some(index)
+}
+
 pub(super) fn report(promise: Promise) {
+    if let Promise::Committed(last) = promise {
+        COMMITTED.set(COMMITTED.get().max(Some(last)));
+    }
     OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(promise)));
 }
 

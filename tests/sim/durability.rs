@@ -5,7 +5,8 @@
 //! - a vote or an append is answered only when it is on the answering node's disk;
 //! - an entry is committed only when a quorum has it, at the durability that its leader asked for;
 //! - a client's write is answered only when a quorum has it, at the durability that the client asked for;
-//! - no other entry is ever committed at the index of a durable one.
+//! - no other entry is ever committed at the index of a durable one;
+//! - a read index covers every durable entry that was committed before the read.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -111,6 +112,15 @@ fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), S
             Err(format!("answered for vote {vote:?} before saving it"))
         }
         Promise::Vote(_) => Ok(()),
+        Promise::ReadIndex { committed, index } => {
+            match entries
+                .owed(committed)
+                .find(|(at, synced)| *synced && at.index > index)
+            {
+                Some((at, _)) => Err(format!("got the stale read index {index} after {at:?}")),
+                None => Ok(()),
+            }
+        }
         Promise::Replicated(last) => {
             // A later leader may have truncated it while the answer was queued.
             let lacks = |&(at, synced): &(Position, bool)| {

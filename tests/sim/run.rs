@@ -23,6 +23,8 @@ pub struct Plan {
     pub seed: u64,
     pub setup: Setup,
     pub faults: Vec<Fault>,
+    /// Each node also has a client that only reads: the others are soon stuck in a write on a deposed leader.
+    pub has_readers: bool,
     /// How many nemeses draw from `faults` concurrently.
     pub nemeses: usize,
     /// Virtual time under load and faults.
@@ -79,6 +81,7 @@ impl Plan {
             seed,
             setup,
             faults,
+            has_readers: false,
             nemeses: 1,
             length: Duration::from_secs(5),
             bug: None,
@@ -105,6 +108,7 @@ impl Plan {
                 checks_disks: true,
             },
             faults: faults.to_vec(),
+            has_readers: false,
             nemeses: 1,
             length: Duration::from_secs(8),
             bug: None,
@@ -166,12 +170,16 @@ impl Plan {
             name,
         };
         let clients = Rc::new(Cell::new(0));
-        for name in 1..=2 * self.setup.nodes {
+        for name in 1..=(2 + u64::from(self.has_readers)) * self.setup.nodes {
+            let is_reader = name > 2 * self.setup.nodes;
             let worker = worker(1 + name % self.setup.nodes, name);
             let clients = clients.clone();
             clients.set(clients.get() + 1);
             rt::spawn(async move {
-                worker.work().await;
+                match is_reader {
+                    true => worker.read().await,
+                    false => worker.work().await,
+                }
                 clients.set(clients.get() - 1);
             });
         }

@@ -45,6 +45,7 @@ pub fn plan(seed: u64) -> Plan {
         seed,
         setup,
         faults,
+        has_readers: true,
         nemeses: dice.random_range(1..=2),
         length: Duration::from_secs(8),
         bug: None,
@@ -121,7 +122,7 @@ fn finds_a_checkpoint_acknowledged_before_it_is_installed() {
 
 #[test]
 fn finds_a_lease_that_never_expires() {
-    let symptoms = ["not linearizable", "not strictly serializable"];
+    let symptoms = ["stale read index", "not linearizable"];
     expect_found(Bug::LeaseNeverExpires, &symptoms);
 }
 

@@ -86,6 +86,20 @@ impl Worker {
         }
     }
 
+    /// Starts a read on its own node now and then, whether or not the earlier ones were answered.
+    pub async fn read(self) {
+        let reader = Rc::new(self);
+        while !reader.stop.get() {
+            if let Some(session) = reader.cluster.machine(reader.home).connect() {
+                let (reader, generation) = (reader.clone(), reader.history.generations().singles);
+                rt::spawn(async move {
+                    drop(reader.read_single(&session, Self::key_of(generation)).await);
+                });
+            }
+            rt::sleep(Duration::from_millis(sim::below(600))).await;
+        }
+    }
+
     /// Whoever asked for what nobody knows the end of asks no more.
     pub fn take_new_name(&mut self) {
         self.name = 1000 + self.history.unique();

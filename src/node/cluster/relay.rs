@@ -107,8 +107,10 @@ impl Relay {
         if let Some(round) = self.sequencer.take_round() {
             let relay = self.clone();
             rt::spawn(async move {
-                let index = relay.read_index().await;
-                relay.sequencer.round_ended(round, index);
+                let index = relay.read_index();
+                #[cfg(feature = "sim")]
+                let index = crate::raft::probe::read_round(index);
+                relay.sequencer.round_ended(round, index.await);
             });
         }
     }
