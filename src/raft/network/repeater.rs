@@ -265,3 +265,45 @@ impl Line {
         self.way.write_all(&frame)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// A repeated heartbeat must not truncate, commit or confirm anything at a follower.
+    #[test]
+    fn a_repeated_heartbeat_says_nothing_about_the_log_and_ends_with_a_hung_core() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let leader = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        leader.set_nonblocking(true).unwrap();
+        let (mut follower, _) = listener.accept().unwrap();
+        follower
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        let (repeater, vote) = (Repeater::default(), Vote::new_committed(3, 1));
+        lock(&repeater.sign).vote = Some(vote);
+        let line = Line::new(Box::new(leader), Arc::default());
+        repeater.hand_over(line, Duration::from_millis(10));
+
+        let (mut bytes, mut heartbeats) = (Vec::new(), 0);
+        let bytes_max = LEADER_BUSY_MS_MAX * 100;
+        let count = (&mut follower)
+            .take(bytes_max)
+            .read_to_end(&mut bytes)
+            .unwrap();
+        assert!((count as u64) < bytes_max, "it never stops");
+        let check = |frame: super::super::frame::Frame| {
+            let request = wire::append(&frame.payload).unwrap();
+            assert_eq!((frame.kind, request.vote), (Kind::Heartbeat as u8, vote));
+            assert_eq!((request.prev_log_id, request.leader_commit), (None, None));
+            assert!(request.entries.is_empty());
+            heartbeats += 1;
+        };
+        Deframer::new(PEER_VOTE_BYTES_MAX)
+            .feed(&bytes, check)
+            .unwrap();
+        assert!(heartbeats > 0);
+    }
+}

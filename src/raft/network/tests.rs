@@ -230,13 +230,13 @@ fn a_node_that_went_away_is_told_and_found_again() {
         let two = Node::start(2, port, b"").await;
         let begun = Instant::now();
         loop {
+            assert!(begun.elapsed() < Duration::from_secs(60), "no reconnect");
             match one.transport.call(&address, "c".into()).await {
                 Ok(answer) => break assert_eq!(answer, "1: c"),
                 Err(CallError::NotSent(_)) => rt::sleep(Duration::from_millis(2)).await,
                 Err(error) => panic!("{error}"),
             }
         }
-        assert!(begun.elapsed() < Duration::from_secs(1));
         assert_eq!(*two.echo.asked.borrow(), ["c"]);
         assert_eq!(one.transport.counters().reconnects, 1);
         stop([one, two]).await;

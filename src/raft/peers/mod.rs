@@ -10,6 +10,8 @@
 mod addresses;
 mod answered;
 mod attendance;
+#[cfg(test)]
+mod contract_tests;
 mod pipeline;
 
 use std::future::Future;

@@ -3,7 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
-use std::task::Waker;
 
 use bytes::Bytes;
 use futures::future::{FutureExt, LocalBoxFuture, ready};
@@ -33,11 +32,8 @@ pub struct TestApplier {
     pub poison_pill: RefCell<Option<Bytes>>,
     /// Accepts holes between positions: openraft's suite applies what it likes.
     pub holes_allowed: Cell<bool>,
-    /// Counts applied entries and keeps nothing.
-    pub counting: Cell<bool>,
-    pub count: Cell<u64>,
-    /// Who waits for the next applied entry.
-    pub waiting: RefCell<Option<Waker>>,
+    /// The last entry is a part of a proposal.
+    is_partial: Cell<bool>,
 }
 
 impl TestApplier {
@@ -79,18 +75,12 @@ impl TestApplier {
             assert!(position > last);
         }
         self.last.set(Some(position));
+        self.is_partial.set(false);
     }
 }
 
 impl Applier for TestApplier {
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes) {
-        self.count.set(self.count.get() + 1);
-        if let Some(waiting) = self.waiting.take() {
-            waiting.wake();
-        }
-        if self.counting.get() {
-            return self.last.set(Some(position));
-        }
         if self.poison_pill.borrow().as_ref() == Some(&payload) {
             panic!("poison pill");
         }
@@ -102,6 +92,7 @@ impl Applier for TestApplier {
 
     fn part(&self, position: Position) {
         self.advance(position);
+        self.is_partial.set(true);
     }
 
     fn skip(&self, position: Position, membership: Option<Bytes>) {
@@ -122,7 +113,8 @@ impl Applier for TestApplier {
     }
 
     fn build_checkpoint(&self, at: Position) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
-        let position = self.last.get().unwrap_or(at);
+        let last = self.last.get().filter(|_| !self.is_partial.get());
+        let position = last.unwrap_or(at);
         assert!(position >= at);
         let membership = self.membership.borrow().clone();
         let meta = CheckpointMeta {

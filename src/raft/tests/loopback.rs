@@ -259,7 +259,8 @@ fn heartbeats_pass_stuffed_entries_and_a_stalled_disk() {
             proposed.expect("room in the queue");
         }
         let (begun, mut rounds) = (Instant::now(), 0);
-        while begun.elapsed() < Duration::from_secs(2) {
+        while begun.elapsed() < Duration::from_secs(2) || rounds <= 5 {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{rounds} rounds");
             for id in 1..=3 {
                 assert_eq!(cluster.group(id).state().term, term, "an election");
             }
@@ -272,7 +273,6 @@ fn heartbeats_pass_stuffed_entries_and_a_stalled_disk() {
             let asked = rt::net::within(Duration::from_secs(1), asked).await;
             rounds += u64::from(asked.is_some_and(|asked| asked.is_ok()));
         }
-        assert!(rounds > 5, "{rounds} rounds");
         assert_eq!(cluster.applier(leader).state().len(), 5);
         for node in &cluster.nodes {
             node.log.resume();
@@ -299,67 +299,6 @@ fn a_core_that_stood_still_elects_nobody() {
         for id in 1..=3 {
             assert_eq!(cluster.group(id).state().term, term);
         }
-        cluster.stop().await;
-    });
-}
-
-/// CPU time of this thread: what else runs on the machine does not show in it.
-fn cpu_ns() -> u64 {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: the pointer is to a timespec of ours that outlives the call.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-    assert_eq!(result, 0);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
-#[test]
-#[ignore = "a measurement"]
-fn the_cost_of_a_round() {
-    run_test(async {
-        let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
-        for node in &cluster.nodes {
-            node.applier.counting.set(true);
-        }
-        for (in_flight, bytes) in [(1, 100), (2, 100), (2, 10_000), (2, 1_000_000), (16, 100)] {
-            let rounds = if bytes > 100_000 { 200 } else { 10_000 };
-            let applier = cluster.applier(leader);
-            let before = applier.count.get();
-            let payload = Bytes::from(vec![7; bytes]);
-            let (began, cpu) = (Instant::now(), cpu_ns());
-            let mut proposed = 0;
-            std::future::poll_fn(|context| {
-                let applied = applier.count.get() - before;
-                while proposed < rounds && proposed < applied + in_flight {
-                    let done = cluster
-                        .group(leader)
-                        .propose(proposed, payload.clone(), true);
-                    done.expect("room in the queue");
-                    proposed += 1;
-                }
-                *applier.waiting.borrow_mut() = Some(context.waker().clone());
-                match applied == rounds {
-                    true => std::task::Poll::Ready(()),
-                    false => std::task::Poll::Pending,
-                }
-            })
-            .await;
-            let each = |total: u64| total as f64 / rounds as f64 / 1000.0;
-            println!(
-                "{in_flight} in flight of {bytes} bytes: {:.1} us CPU of three nodes, {:.1} us",
-                each(cpu_ns() - cpu),
-                each(began.elapsed().as_nanos() as u64)
-            );
-        }
-        let begin = (Instant::now(), cpu_ns());
-        for _ in 0..5000 {
-            cluster.group(leader).read_index().await.expect("a quorum");
-        }
-        let cpu = (cpu_ns() - begin.1) / 5000;
-        println!("a read index: {cpu} ns CPU, {:?}", begin.0.elapsed() / 5000);
         cluster.stop().await;
     });
 }

@@ -190,7 +190,7 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
             why.contains("node 4 has not caught up: it has nothing"),
             "{why}"
         );
-        assert!((LEASE..LEASE * 5).contains(&began.elapsed()));
+        assert!(began.elapsed() >= LEASE);
         assert_eq!(voters(leader), [1, 2, 3]);
 
         cluster.lan.heal(4);

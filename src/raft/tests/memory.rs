@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures::channel::oneshot;
 use futures::future::{FutureExt, LocalBoxFuture, ready};
 
 use crate::log::{Done, Log, Position, Record};
@@ -19,25 +20,17 @@ pub struct MemoryLog {
     purged: Cell<Option<Position>>,
     /// What every write fails with from now on.
     failure: RefCell<Option<String>>,
-    /// How many records are kept, where not all.
-    keep: Option<usize>,
     /// Panics in the next write: what a bug in openraft's core would look like.
     pub trapped: Cell<bool>,
     /// Completions held back while the disk "stalls".
     stalled: RefCell<Option<Vec<Done>>>,
+    /// The durable index while it stalls.
+    stalled_at: Cell<Option<u64>>,
 }
 
 impl MemoryLog {
     pub fn new() -> Rc<Self> {
         Rc::new(Self::default())
-    }
-
-    /// A log that keeps the newest few records only, for measurements.
-    pub fn forgetful() -> Self {
-        MemoryLog {
-            keep: Some(8192),
-            ..Self::default()
-        }
     }
 
     /// Makes every write from now on fail with `why`.
@@ -47,11 +40,13 @@ impl MemoryLog {
 
     /// Holds completions back until [`resume`](Self::resume).
     pub fn stall(&self) {
+        self.stalled_at.set(Some(self.synced()));
         *self.stalled.borrow_mut() = Some(Vec::new());
     }
 
     /// Lets the held completions through.
     pub fn resume(&self) {
+        self.stalled_at.take();
         for done in self.stalled.take().unwrap_or_default() {
             done(self.check());
         }
@@ -97,9 +92,6 @@ impl Log for MemoryLog {
                 assert_eq!(record.position.index, last.index + 1, "a hole in the log");
             }
             records.push_back(record);
-            if self.keep.is_some_and(|keep| records.len() > keep) {
-                records.pop_front();
-            }
         }
         drop(records);
         if let Some(stalled) = &mut *self.stalled.borrow_mut() {
@@ -164,11 +156,17 @@ impl Log for MemoryLog {
     }
 
     fn synced(&self) -> u64 {
-        self.last().map_or(0, |last| last.index)
+        let last = self.last().map_or(0, |last| last.index);
+        self.stalled_at.get().unwrap_or(last)
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        ready(self.check()).boxed_local()
+        let (done, synced) = oneshot::channel();
+        match &mut *self.stalled.borrow_mut() {
+            Some(stalled) => stalled.push(Box::new(|result| drop(done.send(result)))),
+            None => drop(done.send(self.check())),
+        }
+        async { synced.await.map_err(io::Error::other)? }.boxed_local()
     }
 
     fn loss_kept(&self) -> io::Result<()> {

@@ -6,9 +6,9 @@
 mod applier;
 mod back_pressure;
 mod cluster;
-mod cost;
 mod lan;
 mod loopback;
+mod machine_contract;
 mod members;
 mod memory;
 mod nemesis;
@@ -17,6 +17,8 @@ mod partitions;
 mod retention;
 mod rounds;
 mod single;
+mod stalled;
+pub(super) mod storage_contract;
 mod voting;
 mod witness;
 

@@ -65,6 +65,16 @@ fn options(id: u64, voters: u64) -> GroupOptions {
     }
 }
 
+/// `options` with timers that no test waits for.
+pub fn without_timeouts(options: GroupOptions) -> GroupOptions {
+    GroupOptions {
+        heartbeat_ms: 1_000_000,
+        election_ms_min: 5_000_000,
+        election_ms_max: 6_000_000,
+        ..options
+    }
+}
+
 impl Cluster {
     /// Three voters.
     pub async fn start() -> Self {
@@ -79,6 +89,17 @@ impl Cluster {
         for id in 1..=voters {
             cluster.add(options(id, voters)).await;
         }
+        cluster
+    }
+
+    /// Three voters whose heartbeats and elections are minutes apart. Node 1 is told to campaign.
+    pub async fn without_timeouts() -> Self {
+        let mut cluster = Self::of(0).await;
+        for id in 1..=3 {
+            cluster.add(without_timeouts(options(id, 3))).await;
+        }
+        let trigger = cluster.node(1).group.raft.trigger();
+        trigger.elect(false).await.expect("it runs");
         cluster
     }
 

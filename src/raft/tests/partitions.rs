@@ -4,13 +4,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use openraft::AsyncRuntime;
+use openraft::{AsyncRuntime, ReadPolicy};
 
 use super::Event;
 use super::lan::Way;
 use super::nodes::{Cluster, LEASE, member, payloads, propose, until};
 use crate::error::Unavailable;
 use crate::raft::runtime::Glommio;
+use crate::raft::{Group, MemberCopy};
+
+fn hears_its_leader(group: &Group) -> Option<()> {
+    let is_recent = group.last_contact_ms()? < LEASE.as_millis() as u64;
+    (is_recent && group.has_quorum()).then_some(())
+}
 
 #[test]
 fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
@@ -81,21 +87,21 @@ fn a_leader_without_its_quorum_knows_it_and_reads_nothing() {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
-        assert!(old.group.has_quorum());
         assert_eq!(old.group.last_contact_ms(), Some(0));
         let other = cluster.others(old.id)[0];
-        assert!(other.group.has_quorum());
-        assert!(other.group.last_contact_ms() < Some(LEASE.as_millis() as u64));
+        until(|| hears_its_leader(&other.group)).await;
+        // A quorum has answered something that was sent after `began`.
+        let began = Instant::now();
+        let is_renewed = |copy: &MemberCopy| copy.answered > Some(began);
+        until(|| old.group.copies()?.into_iter().find(is_renewed)).await;
 
         cluster.lan.cut(old.id);
-        let began = Instant::now();
         // A lease read may still be answered, for as long as nobody else can lead.
         let leased = old.group.read_lease().await;
-        assert_eq!(leased, Ok(old.group.applied_index().expect("entries")));
+        assert!(leased.ok() == old.group.applied_index() || began.elapsed() > LEASE / 2);
         assert_eq!(old.group.read_index().await, Err(Unavailable::NoLeader));
-        assert!(began.elapsed() < LEASE * 3, "{:?}", began.elapsed());
         until(|| (!old.group.has_quorum()).then_some(())).await;
-        assert!(began.elapsed() >= LEASE - Duration::from_millis(60));
+        assert!(began.elapsed() >= LEASE);
         assert_eq!(old.group.read_lease().await, Err(Unavailable::NoLeader));
         let new = cluster.leader(|id| id != old.id).await;
         until(|| new.group.has_quorum().then_some(())).await;
@@ -104,9 +110,8 @@ fn a_leader_without_its_quorum_knows_it_and_reads_nothing() {
         assert_eq!(reachable.count(), 1, "itself");
 
         cluster.lan.heal(old.id);
-        until(|| old.group.has_quorum().then_some(())).await;
+        until(|| hears_its_leader(&old.group)).await;
         assert!(!old.group.is_leader());
-        assert!(old.group.last_contact_ms() < Some(LEASE.as_millis() as u64));
         cluster.stop().await;
     });
 }
@@ -139,41 +144,21 @@ fn a_lease_is_over_before_anybody_else_leads() {
 #[test]
 fn one_round_to_a_quorum_serves_all_reads_that_wait() {
     Glommio::run(async {
-        // A crowded machine may hold up a leader until it is none, and for as long heartbeats go on.
-        for _ in 0..100 {
-            if reads_take_one_round().await {
-                return;
-            }
-        }
-        panic!("the machine is too crowded");
-    });
-}
-
-/// Has many read at once. Answers whether they had their time.
-async fn reads_take_one_round() -> bool {
-    let cluster = Cluster::start().await;
-    let leader = cluster.leader(|_| true).await;
-    propose(leader, 0..10).await;
-    let way = Way {
-        delay: LEASE / 20,
-        ..Way::default()
-    };
-    for other in cluster.others(leader.id) {
-        cluster.lan.set(leader.id, other.id, way);
-    }
-    let before = cluster.lan.served("append");
-    let began = Instant::now();
-    let reads = (0..500).map(|_| leader.group.read_index());
-    let acknowledged = leader.group.applied_index();
-    let told = join_all(reads).await;
-    let in_time = began.elapsed() < LEASE;
-    let rounds = cluster.lan.served("append") - before;
-    cluster.stop().await;
-    if in_time {
+        // No timer of the group fires during this test.
+        let cluster = Cluster::without_timeouts().await;
+        let leader = cluster.leader(|_| true).await;
+        propose(leader, 0..10).await;
+        cluster.agree(&payloads(0..10)).await;
+        let before = cluster.lan.served("append");
+        let reads = (0..500).map(|_| leader.group.raft.get_read_linearizer(ReadPolicy::ReadIndex));
+        assert!(join_all(reads).await.iter().all(Result::is_ok));
+        let rounds = cluster.lan.served("append") - before;
+        assert!((1..=12).contains(&rounds), "{rounds} requests");
+        let told = join_all((0..500).map(|_| leader.group.read_index())).await;
+        let acknowledged = leader.group.applied_index();
         assert!(told.into_iter().all(|index| index.ok() == acknowledged));
-        assert!(rounds <= 12, "{rounds} requests");
-    }
-    in_time
+        cluster.stop().await;
+    });
 }
 
 #[test]

@@ -80,12 +80,7 @@ fn starts_leads_and_applies_in_order() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
-        let began = std::time::Instant::now();
         let group = node.start(&applier).await;
-        assert!(
-            began.elapsed().as_millis() < 100,
-            "no election timeout is waited for"
-        );
         assert!(group.is_leader());
         group
             .read_index()
@@ -292,6 +287,19 @@ fn a_panic_in_the_core_poisons_and_spares_the_executor() {
             group.propose(9, payload(9), true),
             Err(Unavailable::Poisoned(_))
         ));
+        group.stop().await;
+    });
+}
+
+#[test]
+fn a_single_voter_waits_for_no_election_timeout() {
+    Glommio::run(async {
+        let options = super::nodes::without_timeouts(GroupOptions::single(1, "127.0.0.1:7000"));
+        let (log, votes) = (MemoryLog::new(), MemoryVotes::new());
+        let group = Group::start(options, log, votes, TestApplier::new(), None)
+            .await
+            .unwrap();
+        super::nodes::until(|| group.is_leader().then_some(())).await;
         group.stop().await;
     });
 }

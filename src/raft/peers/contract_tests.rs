@@ -1,0 +1,177 @@
+//! The requirements of openraft's network traits, against a peer that answers when it is told to.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::{poll, stream};
+use openraft::AsyncRuntime;
+use openraft::raft::StreamAppendError;
+
+use super::*;
+use crate::raft::runtime::Glommio;
+use crate::raft::tests::storage_contract::{entry, id};
+
+type Response = AppendEntriesResponse<Types>;
+
+#[derive(Default)]
+struct Manual {
+    appends: RefCell<Vec<Option<oneshot::Sender<Response>>>>,
+}
+
+impl Manual {
+    fn answer(&self, number: usize, response: Response) {
+        let sender = self.appends.borrow_mut()[number].take();
+        sender.unwrap().send(response).unwrap();
+    }
+}
+
+impl Peers for Manual {
+    fn append(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> Answer<Response> {
+        let (sender, answer) = oneshot::channel();
+        self.appends.borrow_mut().push(Some(sender));
+        Box::pin(async { answer.await.map_err(io::Error::other) })
+    }
+
+    fn heartbeat(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> Answer<Response> {
+        Box::pin(async { Ok(Response::Success) })
+    }
+
+    fn install(&self, _: &Peer, _: Vote, _: Checkpoint) -> Answer<SnapshotResponse<Types>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+async fn client() -> (Rc<Manual>, Client) {
+    let peers = Rc::new(Manual::default());
+    let mut network = Network {
+        peers: peers.clone(),
+        addresses: Addresses::default(),
+        answered: Answered::default(),
+        attendance: Attendance::new(Duration::from_millis(50), Duration::from_secs(1)),
+    };
+    network.attendance.follow(std::iter::empty());
+    (peers, network.new_client(2, &Node::default()).await)
+}
+
+fn option() -> RPCOption {
+    RPCOption::new(Duration::from_secs(1))
+}
+
+fn append(index: u64) -> AppendEntriesRequest<Types> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: Some(id(1, index - 1)),
+        entries: vec![entry(1, index)],
+        leader_commit: None,
+    }
+}
+
+/// Sends entries 1 and 2 in an append each.
+async fn send_two(client: &mut Client) -> Appended<'_> {
+    let input = stream::iter([append(1), append(2)]);
+    let mut answers = client.stream_append(input, option()).await.unwrap();
+    assert!(poll!(answers.next()).is_pending());
+    answers
+}
+
+#[test]
+fn answers_come_in_the_order_of_their_requests() {
+    Glommio::run(async {
+        let (peers, mut client) = client().await;
+        let mut answers = send_two(&mut client).await;
+        peers.answer(1, Response::Success);
+        assert!(poll!(answers.next()).is_pending());
+        peers.answer(0, Response::Success);
+        let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
+        assert_eq!(answers, [Ok(Some(id(1, 1))), Ok(Some(id(1, 2)))]);
+    });
+}
+
+#[test]
+fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
+    Glommio::run(async {
+        let higher = Vote::new(2, 3);
+        for (response, expected) in [
+            (
+                Response::Conflict,
+                Some(StreamAppendError::Conflict(id(1, 0))),
+            ),
+            (
+                Response::HigherVote(higher),
+                Some(StreamAppendError::HigherVote(higher)),
+            ),
+            // More than was sent.
+            (Response::PartialSuccess(Some(id(1, 2))), None),
+        ] {
+            let (peers, mut client) = client().await;
+            let answers = send_two(&mut client).await;
+            peers.answer(0, response);
+            peers.answer(1, Response::Success);
+            let answers: Vec<_> = answers.map(Result::ok).collect().await;
+            assert_eq!(answers, [expected.map(Err)]);
+            assert_eq!(client.line.answered.at(2), None);
+        }
+    });
+}
+
+#[test]
+fn an_answer_confirms_leadership_as_of_its_own_request() {
+    Glommio::run(async {
+        let (peers, mut client) = client().await;
+        let answered = client.line.answered.clone();
+        let before = answered.mark();
+        let mut answers = send_two(&mut client).await;
+        let after = answered.mark();
+        peers.answer(0, Response::Success);
+        answers.next().await.unwrap().unwrap().unwrap();
+        assert!(answered.is_behind(2, before) && !answered.is_behind(2, after));
+    });
+}
+
+/// A follower answers heartbeats without waiting for its disk, so replication must not use them.
+#[test]
+fn only_the_heartbeat_worker_uses_the_heartbeat_lane() {
+    Glommio::run(async {
+        let (peers, mut client) = client().await;
+        let empty = || AppendEntriesRequest {
+            entries: Vec::new(),
+            ..append(1)
+        };
+        let heartbeat = Box::pin(stream::once(async move { empty() }));
+        let answers = client.stream_append(heartbeat, option()).await;
+        assert!(poll!(answers.unwrap().count()).is_ready());
+        let probe = stream::iter([empty()]).chain(stream::poll_fn(|_| std::task::Poll::Pending));
+        let mut answers = client.stream_append(probe, option()).await.unwrap();
+        assert!(poll!(answers.next()).is_pending());
+        assert_eq!(peers.appends.borrow().len(), 1);
+    });
+}
+
+#[test]
+fn an_unreachable_peer_grants_no_pre_vote() {
+    Glommio::run(async {
+        let request = VoteRequest::new(Vote::new(2, 1), None);
+        client()
+            .await
+            .1
+            .pre_vote(request, option())
+            .await
+            .unwrap_err();
+    });
+}
+
+#[test]
+fn a_snapshot_transfer_ends_when_it_is_cancelled() {
+    Glommio::run(async {
+        let (_, mut client) = client().await;
+        let snapshot = Snapshot {
+            meta: Default::default(),
+            snapshot: stream::empty().boxed_local(),
+        };
+        let cancel = async { ReplicationClosed::new("cancelled") };
+        let sent = client.full_snapshot(Vote::new_committed(1, 1), snapshot, cancel, option());
+        let sent = futures::FutureExt::now_or_never(sent);
+        assert!(matches!(sent, Some(Err(StreamingError::Closed(_)))));
+    });
+}

@@ -1,0 +1,113 @@
+//! What a member answers while its appends wait for the disk. The test plays its leader.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use futures::{StreamExt, poll, stream};
+use openraft::AsyncRuntime;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::{Snapshot, SnapshotMeta};
+
+use super::nodes::until;
+use super::storage_contract::{entry, id};
+use super::{MemoryLog, MemoryVotes, TestApplier};
+use crate::raft::runtime::Glommio;
+use crate::raft::types::{Types, Vote};
+use crate::raft::{Group, GroupOptions};
+
+fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<Types> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(term, leader),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
+}
+
+/// A member that has applied entries 0 and 1 of node 1 and not written them, with its pending answer.
+async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output = bool>) {
+    let options = GroupOptions {
+        is_witness,
+        ..GroupOptions::member(9, Vec::new())
+    };
+    let log = MemoryLog::new();
+    let group = Group::start(
+        options,
+        log.clone(),
+        MemoryVotes::new(),
+        TestApplier::new(),
+        None,
+    );
+    let group = group.await.unwrap();
+    log.stall();
+    let request = AppendEntriesRequest {
+        entries: vec![entry(1, 0), entry(1, 1)],
+        leader_commit: Some(id(1, 1)),
+        ..heartbeat(1, 1)
+    };
+    let member = group.clone();
+    let answer = Glommio::spawn(async move { member.answer_append(request).await });
+    until(|| group.applied_index().filter(|index| *index == 1)).await;
+    let is_success = async { matches!(answer.await, Ok(Ok(AppendEntriesResponse::Success))) };
+    (group, log, is_success)
+}
+
+/// Lets node 2 take over, until the member rejects its heartbeats.
+async fn elect_another(group: &Group) {
+    let member = group.clone();
+    drop(Glommio::spawn(async move {
+        member.answer_append(heartbeat(2, 2)).await
+    }));
+    until(|| group.reject_if_stuck().err()).await;
+    group.answer_append(heartbeat(2, 2)).await.unwrap_err();
+}
+
+#[test]
+fn a_new_term_acknowledges_no_pending_append() {
+    Glommio::run(async {
+        let cases = [false, true].map(async |is_witness| {
+            let (group, log, answer) = stalled(is_witness).await;
+            let mut answer = pin!(answer);
+            elect_another(&group).await;
+            assert!(poll!(&mut answer).is_pending());
+            // Clients are routed to the new leader, but it gets no confirmation for its reads.
+            assert_eq!(group.standing().leader, Some(2));
+            assert!(!group.follows(Vote::new_committed(2, 2)));
+            log.resume();
+            assert!(answer.await);
+            until(|| group.follows(Vote::new_committed(2, 2)).then_some(())).await;
+            group.stop().await;
+        });
+        futures::future::join_all(cases).await;
+    });
+}
+
+#[test]
+fn a_member_stops_while_its_vote_waits_for_the_disk() {
+    Glommio::run(async {
+        let (group, _log, answer) = stalled(false).await;
+        elect_another(&group).await;
+        group.stop().await;
+        assert!(!answer.await);
+        assert_eq!(group.failure(), None);
+    });
+}
+
+#[test]
+fn a_checkpoint_of_pending_entries_is_not_acknowledged() {
+    Glommio::run(async {
+        let (group, log, _answer) = stalled(false).await;
+        let install = || {
+            let meta = SnapshotMeta {
+                last_log_id: Some(id(1, 1)),
+                ..SnapshotMeta::default()
+            };
+            let snapshot = stream::empty().boxed_local();
+            group.answer_install(Vote::new_committed(1, 1), Snapshot { meta, snapshot })
+        };
+        install().await.unwrap_err();
+        log.resume();
+        install().await.unwrap();
+        group.stop().await;
+    });
+}
