@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -26,8 +27,12 @@ use futures::stream::{self, Stream, StreamExt};
 
 use crate::checkpoint::{Import, Origin};
 use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::rt;
 
 use super::joint::Joint;
+
+/// How often a witness retries a checkpoint that it could not write.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is on its way from another node.
 #[derive(Default)]
@@ -183,16 +188,16 @@ impl Joint {
     }
 
     /// Takes over the place of another node's checkpoint, on a witness: by one of its own, which has no keys.
-    ///
-    /// # Errors
-    /// As the disk.
-    pub async fn install_place(&self, meta: CheckpointMeta) -> io::Result<()> {
+    /// Waits while the disk is full.
+    pub async fn install_place(&self, meta: CheckpointMeta) {
         self.give_up_own().await;
         *self.membership.borrow_mut() = meta.membership;
         self.sequencer.skipped(meta.position);
-        self.build_checkpoint(meta.position).await?;
+        // An error would stop the group until a restart. Each failure is logged.
+        while self.build_checkpoint(meta.position).await.is_err() {
+            rt::sleep(RETRY_INTERVAL).await;
+        }
         self.note_installed(meta.position.index);
-        Ok(())
     }
 
     /// Replaces the state by a checkpoint that was received, or is received now.
