@@ -18,6 +18,7 @@
 //! - `large`: values that others would have to wait for.
 //! - `behind`: a node that has much to catch up with.
 //! - `full`: a node without room on its disk.
+//! - `disks`, `soak`: elections on full and stalled disks, and many such faults at once.
 //! - `witness`: two nodes with data and a small third; and zones.
 //! - `failover`, `heartbeats`: how long a cluster is without a leader, and that it is not without
 //!   a reason.
@@ -30,6 +31,7 @@ mod busy;
 mod client;
 mod clients;
 mod commands;
+mod disks;
 mod failover;
 mod faults;
 mod flood;

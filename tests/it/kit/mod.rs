@@ -20,6 +20,7 @@ mod server;
 #[path = "../../../src/rt/skip.rs"]
 mod skip;
 mod value;
+mod volume;
 mod wire;
 
 pub use certificates::{Certificates, Secured, thread_times};
@@ -35,6 +36,7 @@ pub use seed::{Seed, seed_of};
 pub use server::Server;
 pub use skip::skip;
 pub use value::{Value, bulk, command, encode, error, field, integer, ok, shown};
+pub use volume::Volume;
 pub use wire::Wire;
 
 use std::time::{Duration, Instant};

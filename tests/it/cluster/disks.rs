@@ -1,0 +1,117 @@
+//! Elections while real disks are full or stalled.
+
+use std::process::Command;
+
+use crate::kit::{Cluster, PATIENCE, SMALL, Volume, bulk, command, ok};
+
+/// Moves the log of a running node to `volume`. Its votes stay on a healthy disk.
+fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
+    cluster.stop(node);
+    let from = cluster.directory(node).join("log");
+    let to = volume.path().join(format!("log{node}"));
+    assert!(
+        Command::new("mv")
+            .args([&from, &to])
+            .status()
+            .unwrap()
+            .success()
+    );
+    std::os::unix::fs::symlink(to, from).unwrap();
+    cluster.start(node, &[]);
+}
+
+fn elect(cluster: &Cluster, node: usize) {
+    cluster.await_some("the transfer", |cluster| {
+        let (leader, id) = (cluster.leader(), cluster.field(node, "raft_node_id"));
+        cluster.ask(leader, &format!("RAFT TRANSFER {id}"));
+        (leader == node).then_some(())
+    });
+}
+
+/// Both followers hold an entry that their logs cannot write, and then hold an election. Their
+/// answers still reach the old leader.
+fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
+    let args = [&SMALL[2..], &["--log-backend", backend]].concat();
+    let mut cluster = Cluster::together(3, 1, &args);
+    let Some(volume) = Volume::mount(256) else {
+        return;
+    };
+    cluster.begin(3);
+    (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
+    cluster.wait_for_all(3);
+    elect(&cluster, 0);
+    // The first unsynced entry writes a marker file, on the core itself.
+    cluster.await_some("a write at low", |cluster| {
+        (cluster.ask(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
+    });
+    cluster.wait_for_all(3);
+    degrade(&volume);
+    let mut client = cluster.entrance(0).open(PATIENCE).unwrap();
+    // Larger than a segment, so that no preallocated space takes it.
+    let value = "x".repeat(1_100_000);
+    client.send(&command(&["SET", "key", &value])).unwrap();
+    cluster.await_some("the followers' appends to wait", |cluster| {
+        let is_waiting =
+            |said: String| said.contains("disk is full") || said.contains("disk stalled");
+        (1..3)
+            .all(|node| is_waiting(cluster.said(node)))
+            .then_some(())
+    });
+    cluster.pause(0);
+    // Longer than the lease and an election timeout together.
+    std::thread::sleep(std::time::Duration::from_millis(1500));
+    cluster.resume(0);
+    let reply = client.reply().unwrap();
+    assert!(reply.is_error("UNCERTAIN"), "{reply:?}");
+    volume.thaw();
+    volume.free();
+    cluster.wait_for_all(3);
+    cluster.expect_equal_digests();
+    for node in 0..3 {
+        assert!(!cluster.said(node).contains("panicked"));
+    }
+}
+
+#[test]
+fn full_segment_logs_acknowledge_nothing_across_an_election() {
+    pending_appends_are_not_acknowledged("segment", Volume::fill);
+}
+
+#[test]
+fn stalled_fjall_logs_acknowledge_nothing_across_an_election() {
+    pending_appends_are_not_acknowledged("fjall", Volume::freeze);
+}
+
+#[test]
+fn a_node_with_a_full_disk_votes_serves_and_stops() {
+    let mut cluster = Cluster::together(3, 1, &SMALL[2..]).with_cores(&[1, 1, 3]);
+    let Some(volume) = Volume::mount(64) else {
+        return;
+    };
+    cluster.move_directory(2, &volume.path().join("data"));
+    cluster.begin(3);
+    volume.fill();
+    // More votes than fit into the last block of the vote store.
+    for round in 0..40 {
+        elect(&cluster, round % 2);
+    }
+    cluster.wait_for_all(3);
+
+    let large = format!("SET large {}", "x".repeat(1_100_000));
+    assert_eq!(cluster.connect(1).ask(&large), ok());
+    cluster.await_some("the log to wait for space", |cluster| {
+        cluster.said(2).contains("disk is full").then_some(())
+    });
+    for leader in [0, 1] {
+        elect(&cluster, leader);
+        cluster.await_some("a write through the full node", |cluster| {
+            (cluster.ask(2, &format!("SET key {leader}"))? == ok()).then_some(())
+        });
+    }
+    cluster.stop(2);
+    volume.free();
+    cluster.start(2, &[]);
+    cluster.wait_for_all(3);
+    assert_eq!(cluster.ask(2, "GET key"), Some(bulk("1")));
+    cluster.expect_equal_digests();
+}

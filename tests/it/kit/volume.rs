@@ -1,0 +1,79 @@
+//! An ext4 file system on a loop device that a test can fill and stall.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Thawed and unmounted when dropped. Drop it before its nodes: a process that writes to a frozen
+/// file system cannot be killed.
+pub struct Volume(tempfile::TempDir);
+
+impl Volume {
+    /// Reports a skip if this machine cannot mount one.
+    pub fn mount(mib: u64) -> Option<Volume> {
+        let volume = Volume(tempfile::tempdir().unwrap());
+        let image = File::create(volume.0.path().join("image")).unwrap();
+        image.set_len(mib << 20).unwrap();
+        fs::create_dir(volume.path()).unwrap();
+        let mounted = volume.run("mkfs.ext4 -q -m 0 -b 4096 image");
+        match mounted.and_then(|()| volume.run("mount -o loop image mount")) {
+            Ok(()) => Some(volume),
+            Err(why) => {
+                super::skip(&format!("cannot mount a loop device: {why}"));
+                None
+            }
+        }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.0.path().join("mount")
+    }
+
+    /// Takes every free block.
+    pub fn fill(&self) {
+        let Err(full) = self.run("fallocate -l 100g mount/filler") else {
+            panic!("the volume did not fill");
+        };
+        assert!(full.contains("No space left"), "{full}");
+    }
+
+    /// Undoes [`Volume::fill`], if it was filled.
+    pub fn free(&self) {
+        self.run("rm -f mount/filler").unwrap();
+    }
+
+    /// Blocks every write.
+    pub fn freeze(&self) {
+        self.run("fsfreeze --freeze mount").unwrap();
+    }
+
+    /// Undoes [`Volume::freeze`], if it is frozen.
+    pub fn thaw(&self) {
+        if self.path().join("lost+found").exists() {
+            drop(self.run("fsfreeze --unfreeze mount"));
+        }
+    }
+
+    fn run(&self, line: &str) -> Result<(), String> {
+        let mut words = line.split(' ');
+        let mut command = Command::new(words.next().unwrap());
+        command
+            .args(words)
+            .env("LC_ALL", "C")
+            .current_dir(self.0.path());
+        let output = command
+            .output()
+            .map_err(|error| format!("{line}: {error}"))?;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(String::from_utf8_lossy(&output.stderr).into()),
+        }
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        self.thaw();
+        drop(self.run("umount -l mount"));
+    }
+}
