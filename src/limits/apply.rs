@@ -12,6 +12,10 @@ pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
 /// The most that one entry counts, so that a single huge command does not block those of other shards.
 pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 
+/// Committed entries that a follower has not applied, at which it ignores the leader's commit index. Each advance
+/// of that index would queue a command for the state machine.
+pub const APPLY_LAG_ENTRIES_MAX: u64 = 2048;
+
 /// Estimated time that a shard spends on routing and lending one key of a cross-shard command, in nanoseconds.
 pub const CROSS_SHARD_KEY_NS: u64 = 250;
 

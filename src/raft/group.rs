@@ -1,5 +1,6 @@
 //! A Raft group's handle: start it, propose to it, read, change its members, ask how it stands.
 
+mod apply_lag;
 mod conduct;
 mod followers;
 mod follows;

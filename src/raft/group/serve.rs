@@ -25,7 +25,7 @@ impl Group {
         }
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let answer = self.raft.append_entries(request).await;
+        let answer = self.raft.append_entries(self.defer_commit(request)).await;
         let answer = answer.map_err(unanswered)?;
         if let (AppendEntriesResponse::Success, Some(last)) = (&answer, last) {
             #[cfg(feature = "sim")]

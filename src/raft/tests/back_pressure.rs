@@ -12,12 +12,13 @@ use openraft::AsyncRuntime;
 use super::nodes::{member, until};
 use super::{Lan, MemoryLog, MemoryVotes};
 use crate::error::Unavailable;
+use crate::limits::APPLY_LAG_ENTRIES_MAX;
 use crate::log::Position;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Group, GroupOptions};
 use crate::rt;
 
-const ENTRIES: u64 = 2500;
+const ENTRIES: u64 = APPLY_LAG_ENTRIES_MAX + 500;
 
 #[derive(Default)]
 struct StallingApplier {
@@ -95,13 +96,21 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
                 rt::yield_now().await;
             }
         }
+        let queued = follower.state().committed_index.unwrap();
+        assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "{queued}");
+        // Heartbeats alone bring the rest.
+        stalled.is_stalled.set(false);
+        until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
+        stalled.is_stalled.set(true);
+        leader.propose(ENTRIES, Bytes::new(), true).unwrap();
+        until(|| (applier.applied.get() > ENTRIES).then_some(())).await;
         for (from, to) in [(leader, follower), (follower, leader)] {
             from.transfer(None).await.unwrap();
             until(|| leads(to).then_some(())).await;
         }
-        assert_eq!(stalled.applied.get(), 0);
+        assert_eq!(stalled.applied.get(), ENTRIES);
         stalled.is_stalled.set(false);
-        until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
+        until(|| (stalled.applied.get() > ENTRIES).then_some(())).await;
         leader.stop().await;
         follower.stop().await;
     });
