@@ -49,6 +49,7 @@ mod queues;
 mod recover;
 mod registers;
 mod secrets;
+mod soak;
 mod start;
 mod strangers;
 mod transactions;

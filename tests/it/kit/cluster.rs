@@ -77,6 +77,7 @@ struct Seat {
 pub struct Cluster {
     seats: Vec<Seat>,
     network: Option<Network>,
+    program: PathBuf,
     args: Vec<String>,
     home: Option<tempfile::TempDir>,
 }
@@ -140,6 +141,7 @@ impl Cluster {
         Cluster {
             seats: seats.collect(),
             network,
+            program: super::program().into(),
             args: args.iter().map(ToString::to_string).collect(),
             home: Some(home),
         }
@@ -151,6 +153,11 @@ impl Cluster {
             seat.cores = *cores;
         }
         self
+    }
+
+    /// Nodes run this binary from their next start on.
+    pub fn set_program(&mut self, program: PathBuf) {
+        self.program = program;
     }
 
     pub fn count(&self) -> usize {
@@ -225,7 +232,13 @@ impl Cluster {
                 unsafe { command.pre_exec(entering) };
             }
         };
-        seat.node = Some(Node::start_at(seat.port, &seat.directory, &all, prepare));
+        seat.node = Some(Node::start_at(
+            &self.program,
+            seat.port,
+            &seat.directory,
+            &all,
+            prepare,
+        ));
     }
 
     /// Starts a node that ends by itself, and answers how.

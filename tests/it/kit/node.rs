@@ -106,12 +106,13 @@ impl Node {
 
     /// As [`Node::start`], on this port, and with what `prepare` adds to the command.
     pub fn start_at(
+        program: &Path,
         port: u16,
         directory: &Path,
         args: &[&str],
         prepare: impl FnOnce(&mut Command),
     ) -> Node {
-        let (mut command, output) = command(program(), &arguments(directory, port, args));
+        let (mut command, output) = command(program, &arguments(directory, port, args));
         prepare(&mut command);
         Node::spawn(command, port, output)
     }

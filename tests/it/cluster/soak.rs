@@ -1,0 +1,227 @@
+//! A cluster from each release's directories serves `redis-benchmark` through rounds of overlapping
+//! disk, pause and partition faults, and every acknowledged write is read back from every node.
+//!
+//! `QUORATE_SOAK_BINARY` names the build under test, `QUORATE_SOAK_ROUNDS` and `QUORATE_SOAK_SEED` the run.
+
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+use crate::kit::{Cluster, Entrance, Seed, Value, Volume, bulk, ok, program, seed_of};
+use crate::releases::{RELEASES, binary};
+
+/// Bounds the writers' traffic, whatever the number of rounds.
+const WRITES_MAX: u64 = 1_000_000;
+
+/// Keys whose `SET` was acknowledged. Each key's value is its name.
+#[derive(Default)]
+struct Writes {
+    acknowledged: Mutex<Vec<String>>,
+    stop: AtomicBool,
+}
+
+impl Writes {
+    fn count(&self) -> usize {
+        self.acknowledged.lock().unwrap().len()
+    }
+
+    fn write(&self, entrance: &Entrance, writer: usize) {
+        let mut connection = None;
+        for number in (0..WRITES_MAX).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
+            sleep(Duration::from_millis(5));
+            connection = connection.or_else(|| entrance.open(Duration::from_secs(15)).ok());
+            let key = format!("soak:{writer}:{number}");
+            match connection
+                .as_mut()
+                .map(|open| open.call(&["SET", &key, &key]))
+            {
+                Some(Ok(reply)) if reply == ok() => self.acknowledged.lock().unwrap().push(key),
+                Some(Ok(_refused)) => {}
+                _ => connection = None,
+            }
+        }
+    }
+
+    /// Reads the node's own copy.
+    fn verify(&self, cluster: &Cluster, node: usize) {
+        let mut connection = cluster.connect(node);
+        assert_eq!(connection.ask("CLIENT CONSISTENCY stale"), ok());
+        for keys in self.acknowledged.lock().unwrap().chunks(500) {
+            let values = Value::Array(keys.iter().map(|key| bulk(key.as_str())).collect());
+            assert_eq!(
+                connection.ask(&format!("MGET {}", keys.join(" "))),
+                values,
+                "node {node}"
+            );
+        }
+    }
+}
+
+struct StopWriters(Arc<Writes>);
+
+impl Drop for StopWriters {
+    fn drop(&mut self) {
+        self.0.stop.store(true, Ordering::Relaxed);
+    }
+}
+
+/// `redis-benchmark` exits at the first error reply, so each round starts its own.
+struct Benchmark(Child);
+
+impl Benchmark {
+    fn start(cluster: &Cluster, node: usize, requests: u64) -> Benchmark {
+        let address = cluster.address(node);
+        let (_, port) = address.split_once(':').unwrap();
+        let line =
+            format!("-h 127.0.0.1 -p {port} -t set,get -c 4 -r 1000 -d 2000 -q -n {requests}");
+        let mut command = Command::new("redis-benchmark");
+        command
+            .args(line.split(' '))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        cluster.beside(node, &mut command);
+        Benchmark(command.spawn().unwrap())
+    }
+}
+
+impl Drop for Benchmark {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// One disk fault, one partition and one pause, each still in force when the next begins.
+fn round(cluster: &mut Cluster, volumes: &[Volume], seed: &mut Seed) {
+    let wait = |seed: &mut Seed, ms: u64| sleep(Duration::from_millis(seed.below(ms)));
+    let leader = cluster.leader();
+    let victim = |seed: &mut Seed| {
+        if seed.one_in(2) {
+            leader
+        } else {
+            seed.below(3)
+        }
+    };
+    let _load = Benchmark::start(cluster, seed.below(3), 100_000);
+    wait(seed, 200);
+    let disks = match seed.one_in(2) {
+        true => vec![(leader + 1) % 3, (leader + 2) % 3],
+        false => vec![victim(seed)],
+    };
+    let degrade = *seed.pick(&[Volume::fill, Volume::fill, Volume::freeze]);
+    disks.iter().for_each(|node| degrade(&volumes[*node]));
+    wait(seed, 1200);
+    let (cut, kind) = (victim(seed), seed.below(3u64));
+    for other in (0..3).filter(|other| *other != cut) {
+        match kind {
+            0 => cluster.network().cut_one_way(cut, other),
+            1 => cluster.network().cut_one_way(other, cut),
+            _ => cluster.network().cut(cut, other),
+        }
+    }
+    let paused = victim(seed);
+    // Not `Cluster::pause`, which would wait for threads that are stuck on a frozen disk.
+    // SAFETY: no memory is involved, and the id is that of a child that was not waited for.
+    unsafe { libc::kill(cluster.process_id(paused) as i32, libc::SIGSTOP) };
+    wait(seed, 2500);
+    cluster.resume(paused);
+    wait(seed, 300);
+    cluster.network().heal();
+    wait(seed, 500);
+    volumes.iter().for_each(Volume::thaw);
+    // What waits for space dies with its process. The followers then elect without the old leader.
+    if seed.one_in(3) {
+        (0..3).for_each(|node| cluster.kill(node));
+        volumes.iter().for_each(Volume::free);
+        (1..3).for_each(|step| cluster.start((leader + step) % 3, &[]));
+        cluster.leader();
+        cluster.start(leader, &[]);
+    }
+    volumes.iter().for_each(Volume::free);
+    cluster.wait_for_all(3);
+}
+
+fn soak(release: &str) {
+    let args = [
+        "--log-segment-size",
+        "1mb",
+        "--checkpoint-log-size",
+        "8mb",
+        "--durability",
+        "high",
+    ];
+    let Some(cluster) = Cluster::apart(3, 1, &args) else {
+        return;
+    };
+    let mut cluster = cluster.with_cores(&[1, 2, 4]);
+    let volumes: Option<Vec<Volume>> = (0..3).map(|_| Volume::mount(512)).collect();
+    let Some(volumes) = volumes else { return };
+    (0..3).for_each(|node| cluster.move_directory(node, &volumes[node].path().join("data")));
+    cluster.set_program(binary(release));
+    cluster.begin(3);
+    let writes = Arc::new(Writes::default());
+    let stop = StopWriters(writes.clone());
+    let writers = [0, 1, 2].map(|node| {
+        let (writes, entrance) = (writes.clone(), cluster.entrance(node));
+        spawn(move || writes.write(&entrance, node))
+    });
+    let progress = |cluster: &Cluster, count: usize| {
+        let goal = writes.count() + count;
+        cluster.await_some("writes", |_| (writes.count() >= goal).then_some(()));
+    };
+    progress(&cluster, 200);
+    assert_eq!(cluster.connect(0).ask("SAVE"), ok());
+    progress(&cluster, 200);
+    (0..3).for_each(|node| cluster.kill(node));
+
+    let tested = std::env::var_os("QUORATE_SOAK_BINARY");
+    cluster.set_program(tested.map_or_else(|| program().into(), PathBuf::from));
+    (0..3).for_each(|node| cluster.start(node, &[]));
+    cluster.wait_for_all(3);
+    let rounds = std::env::var("QUORATE_SOAK_ROUNDS").map_or(100, |text| text.parse().unwrap());
+    let mut seed = Seed::new(seed_of("QUORATE_SOAK_SEED"));
+    for number in 1..=rounds {
+        round(&mut cluster, &volumes, &mut seed);
+        progress(&cluster, 10);
+        eprintln!(
+            "{release}: round {number}, {} writes acknowledged",
+            writes.count()
+        );
+    }
+    assert!(
+        Benchmark::start(&cluster, cluster.leader(), 2000)
+            .0
+            .wait()
+            .unwrap()
+            .success()
+    );
+    drop(stop);
+    writers
+        .into_iter()
+        .for_each(|writer| writer.join().unwrap());
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.start(node, &[]));
+    cluster.wait_for_all(3);
+    cluster.expect_equal_digests();
+    (0..3).for_each(|node| writes.verify(&cluster, node));
+    eprintln!(
+        "{release}: all {} writes read back from each node",
+        writes.count()
+    );
+}
+
+#[test]
+#[ignore = "about ten minutes, and builds the releases"]
+fn no_acknowledged_write_is_lost() {
+    let test = std::thread::current().name().unwrap().to_string();
+    std::thread::scope(|scope| {
+        for release in RELEASES {
+            // A skip is reported under its thread's name.
+            let thread = std::thread::Builder::new().name(test.clone());
+            thread.spawn_scoped(scope, || soak(release)).unwrap();
+        }
+    });
+}
