@@ -3,7 +3,7 @@
 //! A bound that users may want to change is a setting instead (`config`). What nodes may take of each
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `room.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
-//! all else in this file.
+//! full and stalled disks in `disk.rs`, all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
