@@ -190,6 +190,8 @@ fn work(
     reserve: &Reserve,
 ) {
     let mut poison: Option<String> = None;
+    // An upgraded directory has none yet. A failure is retried before the next write.
+    let _ = reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
         requests.extend(inbox.try_iter().take(limits::META_REQUESTS_MAX));

@@ -277,7 +277,8 @@ impl RaftLogStorage<Types> for LogStore {
         let committed = self.committed.max(self.proposals.whole.get());
         assert!(
             index(last) >= index(committed),
-            "truncation after {last:?} would remove committed entry {committed:?}"
+            "truncation after {last:?} would remove committed entry {committed:?}: the leader lacks \
+             writes that this node has applied"
         );
         let truncate = async {
             self.drain_appends().await?;

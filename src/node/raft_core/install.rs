@@ -189,15 +189,20 @@ impl Joint {
 
     /// Takes over the place of another node's checkpoint, on a witness: by one of its own, which has no keys.
     /// Waits while the disk is full.
-    pub async fn install_place(&self, meta: CheckpointMeta) {
+    ///
+    /// # Errors
+    /// If the node stops meanwhile.
+    pub async fn install_place(&self, meta: CheckpointMeta) -> io::Result<()> {
         self.give_up_own().await;
         *self.membership.borrow_mut() = meta.membership;
         self.sequencer.skipped(meta.position);
         // An error would stop the group until a restart. Each failure is logged.
         while self.build_checkpoint(meta.position).await.is_err() {
             rt::sleep(RETRY_INTERVAL).await;
+            self.backlog.wait_for_capacity().await?;
         }
         self.note_installed(meta.position.index);
+        Ok(())
     }
 
     /// Replaces the state by a checkpoint that was received, or is received now.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use futures::future::{FutureExt, LocalBoxFuture};
+use futures::future::LocalBoxFuture;
 use futures::stream::StreamExt;
 
 use crate::checkpoint::{Origin, Store, Writer};
@@ -381,7 +381,7 @@ impl Applier for Joint {
             );
         }
         match self.is_witness.get() {
-            true => Box::pin(self.install_place(meta).map(Ok)),
+            true => Box::pin(self.install_place(meta)),
             false => Box::pin(self.install_received(meta, chunks)),
         }
     }

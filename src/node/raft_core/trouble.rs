@@ -127,7 +127,8 @@ impl Raft {
             (false, true) if !lacks_room => {
                 tracing::warn!("disk stalled: no write has completed for {DISK_STALL_MS} ms");
             }
-            (true, false) => self.catch_up_after_room(),
+            // A leader has missed nothing.
+            (true, false) if !self.group.is_leader() => self.catch_up_after_room(),
             _ => {}
         }
         let leads = self.group.is_leader() && !self.is_alone();
