@@ -305,7 +305,7 @@ impl Seats {
             }
             let gone = match seat.session {
                 None => seat.in_flight.iter().all(|call| call.is_gone()),
-                Some(_) => seat.ended && seat.waiting.is_empty(),
+                Some(_) => seat.ended && seat.waiting.iter().all(|taken| taken.call.is_gone()),
             };
             if wait.is_some() && (gone || self.closing) {
                 seat.gives_up = true;

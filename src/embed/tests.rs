@@ -200,6 +200,7 @@ fn a_dropped_call_harms_nobody() {
     assert!(poll_once(&mut endless).is_pending());
     let mut behind = session.execute(["SET", "never", "1"]);
     assert!(poll_once(&mut behind).is_pending());
+    node.execute(["PING"]).wait().unwrap();
     drop((endless, session));
     let session = node.session();
     let mut endless = session.execute(["WAIT", "1", "0"]);
@@ -208,7 +209,7 @@ fn a_dropped_call_harms_nobody() {
     assert!(poll_once(&mut alone).is_pending());
     // Calls are taken in order: once this is answered, the core has the others.
     node.execute(["PING"]).wait().unwrap();
-    let dropped = [&endless, &alone].map(|call| match &call.stage {
+    let dropped = [&behind, &endless, &alone].map(|call| match &call.stage {
         call::Stage::Sent(_, pending) => Arc::downgrade(pending),
         _ => panic!("{call:?} was not sent"),
     });
