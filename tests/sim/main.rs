@@ -34,6 +34,10 @@ mod cluster;
 mod disk;
 mod durability;
 mod ending;
+#[allow(
+    clippy::double_ended_iterator_last,
+    reason = "exempt: older than this check"
+)]
 mod eventual;
 #[path = "../history/mod.rs"]
 mod history;
@@ -41,9 +45,17 @@ mod nemesis;
 mod outages;
 mod record;
 mod reply;
+#[allow(
+    clippy::manual_is_multiple_of,
+    reason = "exempt: older than this check"
+)]
 mod run;
 mod seeds;
 mod stories;
 mod swarm;
 mod system;
+#[allow(
+    clippy::cloned_ref_to_slice_refs,
+    reason = "exempt: older than this check"
+)]
 mod workload;
