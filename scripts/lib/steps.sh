@@ -4,10 +4,11 @@ passed=0
 failed=0
 failures=()
 skips=()
+background=
 
 steps_begin() {
     steps_dir=$(mktemp -d "${TMPDIR:-/tmp}/quorate-test.XXXXXX")
-    trap 'rm -rf "$steps_dir"' EXIT
+    trap '[ -z "$background" ] || kill "$background"; rm -rf "$steps_dir"' EXIT
     # Tests append `name: reason` here (src/rt/skip.rs).
     export QUORATE_SKIPS=$steps_dir/skips
 }
@@ -68,6 +69,20 @@ tests() {
     if [ "$bad" != 0 ]; then
         failures+=("$1: $(awk '/^test .* FAILED$/ { print $2 }' "$output" | sort -u | head -20 | tr '\n' ' ')")
     fi
+}
+
+# tests_begin SECONDS COMMAND..: starts tests on the CPU time that the next steps leave idle.
+tests_begin() {
+    nice -n 19 timeout --kill-after=10 "$@" >"$steps_dir/background" 2>&1 </dev/null &
+    background=$!
+}
+
+# tests_end NAME: waits for those tests, and shows and counts them as `tests` does.
+tests_end() {
+    wait "$background"
+    local status=$?
+    background=
+    tests "$1" 60 sh -c "cat \"\$0\"; exit $status" "$steps_dir/background"
 }
 
 steps_end() {

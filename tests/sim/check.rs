@@ -54,7 +54,7 @@ fn key_is_linearizable(key: u64, singles: &[&Single]) -> Result<(), String> {
         metadata: None,
     };
     let history: Vec<_> = singles.iter().map(operation).collect();
-    match check_operations_timeout(&history, Duration::from_secs(20)) {
+    match check_operations_timeout(&history, Duration::from_secs(300)) {
         CheckResult::Ok => Ok(()),
         CheckResult::Illegal => {
             let mut lines: Vec<&&Single> = singles.iter().collect();
