@@ -105,7 +105,7 @@ impl Import {
     /// this resolves. Cancelled, it may or may not come to be; either is whole.
     ///
     /// # Errors
-    /// When pieces are missing, or the disk fails. The one before is in place.
+    /// When pieces are missing. The one before is in place. A failed write is retried until the store is dropped.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         if !self.sealed {
             return Err(io::Error::other(

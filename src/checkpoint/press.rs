@@ -33,6 +33,7 @@ pub(super) struct Press<'d> {
 }
 
 /// What was written.
+#[derive(Clone)]
 pub(super) struct Pressed {
     /// Of what was written, not of older layers.
     pub digest: Digest,

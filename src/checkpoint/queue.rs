@@ -141,6 +141,10 @@ impl Queue {
         self.end(End::Abort);
     }
 
+    pub fn is_aborted(&self) -> bool {
+        matches!(self.lock().end, Some(End::Abort))
+    }
+
     fn end(&self, end: End) {
         let mut state = self.lock();
         match end {

@@ -165,6 +165,23 @@ impl Shelf {
         Ok(meta)
     }
 
+    /// Repeats a failed [`Shelf::publish`] of a received image, on a reopened database. Blocks.
+    pub fn republish(&self, origin: Origin, pressed: Pressed) -> io::Result<CheckpointMeta> {
+        self.discard();
+        let database = self.database().map_err(io::Error::other)?;
+        let name = pressed.layer.image_name();
+        if !database.keyspace_exists(&name) {
+            return Err(io::Error::other(format!("{name} is missing")));
+        }
+        let image = database.keyspace(&name, image_options).map_err(io_error)?;
+        self.publish((&database, &image), (origin, true), None, pressed)
+    }
+
+    /// Whether a failure has closed the database.
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_none()
+    }
+
     pub fn dir(&self) -> &Path {
         &self.dir
     }

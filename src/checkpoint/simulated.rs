@@ -389,7 +389,7 @@ impl Import {
     }
 
     /// # Errors
-    /// If the disk is full.
+    /// If what was received is damaged.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         self.writer.finish().await
     }
@@ -411,7 +411,10 @@ impl Writer {
     /// Where what was fed is damaged, or the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         disk(20_000).await;
-        Device::Checkpoints.writable().await?;
+        match self.0.received {
+            true => Device::Checkpoints.healthy().await,
+            false => Device::Checkpoints.writable().await?,
+        }
         self.0.ended.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *locked(&self.0.chunks));
         let meta = self.0.publish(&chunks)?;

@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use crate::error::Fatal;
+use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::rt::cross_thread;
 use crate::value::Digest;
 
@@ -163,7 +165,7 @@ impl Drop for Store {
 /// The thread: one checkpoint after the other, until the store is dropped.
 fn work(shelf: &Shelf, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
     for generation in generation + 1.. {
-        let Ok(job) = jobs.recv() else {
+        let Some(job) = next_job(shelf, jobs) else {
             return;
         };
         // Whatever happens, nobody waits for a thread that is gone.
@@ -181,6 +183,18 @@ fn work(shelf: &Shelf, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
             shelf.discard();
         }
     }
+}
+
+/// Waits for a job, and meanwhile reopens a database that failed: followers may need its checkpoint.
+fn next_job(shelf: &Shelf, jobs: &Receiver<Job>) -> Option<Job> {
+    while shelf.is_closed() {
+        match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_REOPEN_MS)) {
+            Ok(job) => return Some(job),
+            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) => shelf.sweep().unwrap_or_else(|_| shelf.discard()),
+        }
+    }
+    jobs.recv().ok()
 }
 
 struct Ending<'j> {
@@ -214,9 +228,26 @@ fn write(shelf: &Shelf, job: &Job, generation: u64) -> io::Result<()> {
             Work::Abort => return Ok(()),
         }
     };
-    let result = press.complete().and_then(|pressed| {
+    let pressed = press.complete();
+    drop(press);
+    let result = pressed.and_then(|pressed| {
         let origin = (job.origin.clone(), job.received);
-        shelf.publish((&database, &image), origin, job.queue.since(), pressed)
+        let mut result = shelf.publish(
+            (&database, &image),
+            origin,
+            job.queue.since(),
+            pressed.clone(),
+        );
+        drop((database, image));
+        // Raft has accepted a received checkpoint by now: an error would stop the node until a restart.
+        if let (Err(error), true) = (&result, job.received) {
+            tracing::error!(%error, "cannot publish the received checkpoint; retrying");
+            while result.is_err() && !job.queue.is_aborted() {
+                std::thread::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS));
+                result = shelf.republish(job.origin.clone(), pressed.clone());
+            }
+        }
+        result
     });
     let failure = copied(&result);
     let _ = outcome.send(result);

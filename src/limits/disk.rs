@@ -14,3 +14,6 @@ pub const META_RESERVE_BYTES: u64 = 128 * 1024;
 
 /// The part of that reserve which is freed for one write: a few blocks, with file system metadata.
 pub const META_WRITE_BYTES: u64 = 32 * 1024;
+
+/// How often a checkpoint store that failed is reopened, and an installation retried, in ms.
+pub const CHECKPOINT_REOPEN_MS: u64 = 500;

@@ -118,7 +118,12 @@ impl Mark {
 
     fn store(&self) -> io::Result<()> {
         let partial = self.directory.join("mark.partial");
-        let mut file = File::create(&partial)?;
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&partial)?;
         let Content {
             boot,
             relaxed,
@@ -126,13 +131,16 @@ impl Mark {
             lost,
         } = &self.content;
         let (relaxed, lost) = (u8::from(*relaxed), u8::from(*lost));
-        write!(
-            file,
-            "version 2\nboot {boot}\nrelaxed {relaxed}\nclean {clean}\nlost {lost}\n"
-        )?;
+        let text =
+            format!("version 2\nboot {boot}\nrelaxed {relaxed}\nclean {clean}\nlost {lost}\n");
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
         file.sync_all()?;
         fs::rename(&partial, self.directory.join(FILE))?;
-        directory::sync(&self.directory)
+        directory::sync(&self.directory)?;
+        // Holds a block for the next change, which may come when the disk is full. Best effort.
+        let _ = fs::write(partial, "\n");
+        Ok(())
     }
 }
 

@@ -1,7 +1,6 @@
 //! The machines, what runs on them, and starting, killing and asking them.
 
 use std::cell::{Cell, RefCell};
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -283,12 +282,6 @@ impl Cluster {
             return;
         };
         let failure = running.state().failure;
-        // A disk that fills between receiving a checkpoint and publishing it stops a data node, as a
-        // failed disk does. The end of the run restarts it.
-        let is_full = failure == Some(io::Error::from(io::ErrorKind::StorageFull).to_string());
-        if is_full && !machine.is_witness {
-            return machine.disk.is_broken.set(true);
-        }
         let failure = failure.filter(|_| !machine.disk.has_failed());
         let disks = durability::check_disks(self, machine).err();
         let disks = disks.filter(|_| self.setup.checks_disks);

@@ -154,6 +154,25 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// Allocates blocks for a write that makes the file longer, so that it cannot run out of space.
+    ///
+    /// # Errors
+    /// As [`expect_room`].
+    pub(super) fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        expect_room(&self.path, bytes)?;
+        let (fd, mode) = (self.buffered_fd(), libc::FALLOC_FL_KEEP_SIZE);
+        // SAFETY: the call takes no pointers, and `self` keeps the descriptor open.
+        if unsafe { libc::fallocate(fd, mode, offset as libc::off_t, bytes as libc::off_t) } == 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        match error.raw_os_error() {
+            Some(libc::ENOSPC | libc::EDQUOT) => Err(error),
+            // Not every file system supports it. The write reports any real failure.
+            _ => Ok(()),
+        }
+    }
+
     /// Takes note that the file now reaches to `end` at least.
     pub(super) fn note_end(&self, end: u64) {
         self.bytes.fetch_max(end, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use super::super::fault::{self, Access, Faults, Poison};
 use super::super::mark::Mark;
 use super::super::memory::{MaxByIndex, Memory};
 use super::super::{Done, Options, Position, Record};
-use super::file::{self, SegmentFile};
+use super::file::SegmentFile;
 use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES};
 use super::index::{Index, OFFSET_MAX};
 use super::recovery::Recovered;
@@ -441,7 +441,7 @@ impl State {
     pub(super) fn expect_room(&self, bytes: u64) -> io::Result<()> {
         let tail = self.tail();
         match bytes > tail.capacity() {
-            true => file::expect_room(&tail.path, bytes),
+            true => tail.allocate(self.offset, bytes + 2 * BLOCK_BYTES as u64),
             false => Ok(()),
         }
     }

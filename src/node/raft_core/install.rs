@@ -26,13 +26,11 @@ use futures::channel::oneshot;
 use futures::stream::{self, Stream, StreamExt};
 
 use crate::checkpoint::{Import, Origin};
+use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::rt;
 
 use super::joint::Joint;
-
-/// How often a witness retries a checkpoint that it could not write.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is on its way from another node.
 #[derive(Default)]
@@ -177,6 +175,15 @@ impl Joint {
         Ok(token.boxed_local())
     }
 
+    /// Waits before the next attempt at the disk.
+    ///
+    /// # Errors
+    /// If the node is stopping.
+    async fn back_off(&self) -> io::Result<()> {
+        rt::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS)).await;
+        self.backlog.wait_for_capacity().await
+    }
+
     fn origin_of(&self, meta: &CheckpointMeta) -> Origin {
         Origin {
             term: meta.position.term,
@@ -198,8 +205,7 @@ impl Joint {
         self.sequencer.skipped(meta.position);
         // An error would stop the group until a restart. Each failure is logged.
         while self.build_checkpoint(meta.position).await.is_err() {
-            rt::sleep(RETRY_INTERVAL).await;
-            self.backlog.wait_for_capacity().await?;
+            self.back_off().await?;
         }
         self.note_installed(meta.position.index);
         Ok(())
@@ -230,7 +236,16 @@ impl Joint {
         let _receiving = self.incoming.begin()?;
         import.finish().await?;
         *self.membership.borrow_mut() = meta.membership;
-        let supply = Arc::new(self.store.supply(self.shards)?);
+        let supply = loop {
+            match self.store.supply(self.shards) {
+                Ok(supply) => break Arc::new(supply),
+                // A full disk has closed the store while it removed the previous checkpoint.
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the received checkpoint; retrying")
+                }
+            }
+            self.back_off().await?;
+        };
         self.replicas.replaced();
         self.sequencer.replace(meta.position, supply.clone());
         supply.whole().await?;

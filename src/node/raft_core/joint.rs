@@ -357,7 +357,15 @@ impl Applier for Joint {
     }
 
     fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
-        let (meta, chunks) = self.store.export()?;
+        let Some((meta, chunks)) = self.store.export() else {
+            // The store is closed after a disk error. openraft retries a failed transfer, but stops if
+            // it finds no checkpoint.
+            let closed = Err(io::Error::other("the checkpoint store is being reopened"));
+            return Some((
+                self.checkpoint()?,
+                futures::stream::iter([closed]).boxed_local(),
+            ));
+        };
         Some((meta_of(&meta.origin), chunks.boxed_local()))
     }
 

@@ -3,6 +3,7 @@
 
 mod disk;
 mod kernel;
+mod space;
 mod start;
 
 pub use disk::Mounted;

@@ -1,0 +1,75 @@
+//! A disk that fills completely just before a write that cannot be refused any more.
+
+use std::time::Duration;
+
+use quorate::checkpoint::Store;
+
+use super::{ARGS, check, check_restarted, set};
+use crate::kit::{Node, Volume, eventually, ok};
+
+#[test]
+fn the_first_unsynced_write_and_a_clean_stop_need_no_space() {
+    let Some(volume) = Volume::mount(64) else {
+        return;
+    };
+    let data = volume.path().join("data");
+    let mut node = Node::start(&data, &ARGS);
+    let mut connection = node.connect();
+    assert_eq!(connection.ask("CLIENT DURABILITY low"), ok());
+    volume.fill();
+    assert_eq!(set(&mut connection, 0), ok());
+    node.stop();
+    volume.free();
+    check_restarted(&data, 1);
+}
+
+#[test]
+fn a_received_checkpoint_is_published_once_there_is_space() {
+    let Some(volume) = Volume::mount(64) else {
+        return;
+    };
+    let source = tempfile::tempdir().unwrap();
+    let mut node = Node::start(source.path(), &ARGS);
+    let mut connection = node.connect();
+    (0..100).for_each(|number| assert_eq!(set(&mut connection, number), ok()));
+    assert_eq!(connection.ask("SAVE"), ok());
+    node.stop();
+
+    let (from, to) = (
+        source.path().join("checkpoint"),
+        volume.path().join("checkpoint"),
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build();
+    runtime.unwrap().block_on(async {
+        let (sender, receiver) = (Store::open(&from).unwrap(), Store::open(&to).unwrap());
+        let (meta, pieces) = sender.export().unwrap();
+        let mut import = receiver.import(meta.origin.clone()).unwrap();
+        import.take_all(pieces).await.unwrap();
+        volume.fill();
+        let mut finish = std::pin::pin!(import.finish());
+        let early = tokio::time::timeout(Duration::from_millis(1500), &mut finish).await;
+        volume.free();
+        let published = match early {
+            Ok(published) => published,
+            Err(_elapsed) => tokio::time::timeout(crate::kit::PATIENCE, finish)
+                .await
+                .unwrap(),
+        };
+        assert_eq!(published.unwrap().origin, meta.origin);
+
+        // A checkpoint that fails closes the storage engine. It reopens without another one.
+        receiver.idle().await;
+        volume.fill();
+        let writer = receiver.begin(meta.origin).unwrap();
+        writer.finish().await.unwrap_err();
+        receiver.idle().await;
+        volume.free();
+        eventually("the checkpoint is readable", || receiver.export().is_some());
+    });
+
+    std::fs::remove_dir_all(&from).unwrap();
+    std::os::unix::fs::symlink(&to, &from).unwrap();
+    check(&mut Node::start(source.path(), &ARGS).connect(), 100);
+}
