@@ -393,6 +393,7 @@ fn a_checkpoint_of_the_nodes_own_gives_way() {
     };
     let (own, next) = running.on_raft(move |raft| {
         let (joint, group) = (raft.joint.clone(), raft.group.clone());
+        let log = raft.log.clone();
         Box::pin(async move {
             let receive = joint.receive(meta.clone(), chunks(&pieces));
             let (own, token) = futures::join!(group.checkpoint(), receive);
@@ -402,6 +403,10 @@ fn a_checkpoint_of_the_nodes_own_gives_way() {
             assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
             assert!(joint.receive(meta.clone(), chunks(&pieces)).await.is_err());
             joint.install(meta.clone(), token).await.unwrap();
+            // Nor may one get ahead of the log, which openraft purges after an install.
+            let ahead = joint.build_checkpoint(position).await.unwrap_err();
+            assert!(ahead.to_string().contains("not durable"), "{ahead}");
+            log.purge(position).await.unwrap();
             let next = joint.build_checkpoint(position).await.unwrap();
             // What is let go makes room: not even its stream was looked at.
             drop(joint.receive(meta.clone(), chunks(&pieces)).await.unwrap());
