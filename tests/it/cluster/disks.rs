@@ -1,6 +1,9 @@
 //! Elections while real disks are full or stalled.
 
 use std::process::Command;
+use std::time::Duration;
+
+use quorate::limits::DIGEST_SWEEP_MS_MIN;
 
 use crate::kit::{Cluster, PATIENCE, SMALL, Volume, bulk, command, ok};
 
@@ -28,6 +31,16 @@ fn elect(cluster: &Cluster, node: usize) {
     });
 }
 
+/// Waits until the leader has stopped appending the digest entries that follow a write. Only one entry
+/// is in flight at a time, so a write would queue behind a digest that cannot commit.
+fn await_idle_log(cluster: &Cluster, leader: usize) {
+    cluster.await_some("an idle log", |cluster| {
+        let last = cluster.number(leader, "raft_last_index");
+        std::thread::sleep(Duration::from_millis(DIGEST_SWEEP_MS_MIN * 3 / 2));
+        (cluster.number(leader, "raft_last_index") == last).then_some(())
+    });
+}
+
 /// Both followers hold an entry that their logs cannot write, and then hold an election. Their
 /// answers still reach the old leader.
 fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
@@ -45,6 +58,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
         (cluster.ask(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
     });
     cluster.wait_for_all(3);
+    await_idle_log(&cluster, 0);
     degrade(&volume);
     let mut client = cluster.entrance(0).open(PATIENCE).unwrap();
     // Larger than a segment, so that no preallocated space takes it.
@@ -59,7 +73,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     });
     cluster.pause(0);
     // Longer than the lease and an election timeout together.
-    std::thread::sleep(std::time::Duration::from_millis(1500));
+    std::thread::sleep(Duration::from_millis(1500));
     cluster.resume(0);
     let reply = client.reply().unwrap();
     assert!(reply.is_error("UNCERTAIN"), "{reply:?}");

@@ -51,6 +51,10 @@ fn a_cluster_tells_who_leads_and_who_is_cut_off() {
     eventually("the leader says so", || {
         client(leader).ask("GET /readyz?leader").status == 200
     });
+    // The probes read a view of the cluster that is published once per tick.
+    eventually("the follower is ready", || {
+        client(follower).ask("GET /readyz").status == 200
+    });
     let refused = client(follower).ask("GET /readyz?leader");
     assert_eq!(
         (refused.status, refused.text()),
