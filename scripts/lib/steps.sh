@@ -3,6 +3,7 @@
 passed=0
 failed=0
 failures=()
+panics=()
 skips=()
 background=
 
@@ -42,6 +43,14 @@ skip() {
     skips+=("$1: $2")
 }
 
+# Filters cargo's output: the start of each failed test's first panic. A CI log may keep only its end.
+panics_of_failed_tests() {
+    awk '/^---- .* stdout ----$/ { is_new = 1 }
+        is_new && / panicked at / { is_new = 0; left = 4 }
+        /^(stack backtrace:|note: run with|$)/ { left = 0 }
+        left-- > 0 { print substr($0, 1, 300) }' | head -40
+}
+
 # tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say, less the skipped tests.
 tests() {
     : >"$QUORATE_SKIPS"
@@ -68,6 +77,7 @@ tests() {
     failed=$((failed + bad))
     if [ "$bad" != 0 ]; then
         failures+=("$1: $(awk '/^test .* FAILED$/ { print $2 }' "$output" | sort -u | head -20 | tr '\n' ' ')")
+        mapfile -t -O "${#panics[@]}" panics < <(panics_of_failed_tests <"$output")
     fi
 }
 
@@ -94,6 +104,7 @@ steps_end() {
         failed=$((failed + 1))
         failures+=("CI allows no skips")
     fi
+    [ "${#panics[@]}" = 0 ] || printf '%s\n' "${panics[@]}"
     for failure in "${failures[@]+"${failures[@]}"}"; do
         echo "failed: $failure"
     done

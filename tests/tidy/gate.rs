@@ -38,6 +38,16 @@ fn a_skip_fails_in_ci() {
 }
 
 #[test]
+fn the_summary_says_why_a_test_failed() {
+    let steps = r#"tests unit 60 sh -c 'printf "%s\n" "test a ... FAILED" "---- a stdout ----" \
+        "thread a panicked at a.rs:1:1:" "no reply" "stack backtrace:" "0: main" \
+        "test result: FAILED. 0 passed; 1 failed"; exit 101'"#;
+    let summary = "thread a panicked at a.rs:1:1:\nno reply\nfailed: unit: a \n\
+                   0 passed, 1 failed, 0 skipped\n";
+    assert_eq!(gate("", steps), (false, summary.into()));
+}
+
+#[test]
 fn a_run_without_tests_fails() {
     for command in [
         "true",
