@@ -285,9 +285,8 @@ impl State {
         }
         // That entry may have been applied before this was looked at, and no other may come soon.
         self.decide(self.position.term);
-        if let Some((round, _)) = self.round.take() {
-            self.queue.end_round(round, None);
-        }
+        self.round = None;
+        self.queue.restart_reads();
     }
 
     pub fn refuse_foreign(&mut self) {

@@ -299,6 +299,16 @@ impl Queue {
         }
     }
 
+    /// All reads wait for a new round, also those that have an index: it may be that of an
+    /// uncommitted entry, which the next leader's log does not reach.
+    pub fn restart_reads(&mut self) {
+        for batch in &mut self.0 {
+            if let Way::Reads { round, index } = &mut batch.way {
+                (*round, *index) = (None, None);
+            }
+        }
+    }
+
     /// An entry of `term` was applied: what may have been logged in an earlier one was not.
     /// Answers whether something waits again.
     pub fn decide(&mut self, term: u64) -> bool {

@@ -192,6 +192,30 @@ fn nobody_waits_for_a_leader_of_an_older_term() {
     assert!(state.outgoing.is_empty());
 }
 
+/// A read index may be that of an uncommitted entry, which the next leader's log never reaches.
+#[test]
+fn a_read_index_of_an_older_term_is_requested_again() {
+    let mut state = State::new(7);
+    let follower = |term, leader| Standing {
+        term,
+        authority: Authority::Follower { leader },
+    };
+    state.look(follower(1, 8));
+    state.submit(batch(1), 1);
+    let first = state.take_round(1).unwrap();
+    state.round_ended(first, Some(105), 1);
+    state.look(follower(2, 9));
+    state.skipped(Position {
+        term: 2,
+        leader: 9,
+        index: 101,
+    });
+    assert!(state.outgoing.is_empty());
+    let second = state.take_round(2).unwrap();
+    state.round_ended(second, Some(101), 2);
+    assert!(matches!(state.outgoing.front(), Some(Outgoing::Deliver(_))));
+}
+
 /// Node 7's own batches, and those of node 8, its follower.
 const OWN: u64 = 7;
 const OTHER: u64 = 8;
