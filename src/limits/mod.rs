@@ -331,8 +331,9 @@ pub const REPLICATE_ENTRIES_MAX: u64 = 128;
 /// under way; the rest are peers' requests, reads and administration.
 pub const PROPOSALS_QUEUED_MAX: u64 = 4096;
 
-/// Completions (disk, peers, applied) that wait for a Raft core.
-pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = 4096;
+/// Completions (disk, peers, applied) and ticks that wait for a Raft core. Never reached: the core also sends to
+/// this queue, and would deadlock on a full one. Ticks stop while it is stuck on its disk (`raft/group/watch.rs`).
+pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 
 /// Committed batches that wait to be applied, as index ranges without payloads. A full queue stops heartbeats and
 /// votes, so it has to outlast back-pressure from the shards.

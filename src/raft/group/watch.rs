@@ -15,9 +15,10 @@ impl Group {
             let mut server = group.raft.server_metrics();
             loop {
                 group.follow(&addresses);
-                // A joint configuration whose completion failed is looked at again.
+                // No metric tells that a joint configuration or a transfer has failed to complete, or
+                // that the core is stuck on its disk.
                 let again = group.lease();
-                let changed = match group.is_joint() {
+                let changed = match group.is_joint() || group.needs_clock() {
                     true => Glommio::timeout(again, server.changed()).await,
                     false => Ok(server.changed().await),
                 };
@@ -39,7 +40,9 @@ impl Group {
             .follow(members.nodes().map(|(_, node)| node));
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.stand_as_allowed();
-        self.raft.runtime_config().tick(self.needs_clock());
+        // Ticks would pile up at a core that is stuck.
+        let ticks = self.needs_clock() && !self.is_core_stuck();
+        self.raft.runtime_config().tick(ticks);
         if self.is_joint() && self.is_leader() && !self.conduct.is_changing() {
             self.complete_abandoned();
         }
