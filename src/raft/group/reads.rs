@@ -168,7 +168,7 @@ impl Group {
         !configs.is_empty() && configs.iter().all(is_quorum)
     }
 
-    fn has_asked_for_a_successor(&self) -> bool {
+    pub(super) fn has_asked_for_a_successor(&self) -> bool {
         self.conduct.gave_up_lease_in.get() == self.standing().term
     }
 

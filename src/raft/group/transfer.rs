@@ -7,8 +7,10 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
+use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
+use openraft::raft::VoteRequest;
 
 use super::conduct::Changing;
 use super::followers::{answered, is_reachable, matched};
@@ -17,7 +19,7 @@ use super::{Group, Member};
 use crate::error::Unavailable;
 use crate::limits::LEAVE_MS_MAX;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::Types;
+use crate::raft::types::{LogId, Types, Vote};
 
 /// How many leases a new leader is waited for: where the successor dies meanwhile, the others elect somebody.
 const TAKEN_OVER_LEASES: u32 = 6;
@@ -33,7 +35,7 @@ impl Group {
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] where `to` is no other voter; [`ChangeError::Late`] where it
-    /// cannot be reached or did not take over: then this node leads on, or another one.
+    /// cannot be reached or did not take over: then this node leads on, or an election follows.
     pub async fn transfer(&self, to: Option<u64>) -> Result<Member, ChangeError> {
         let changing = self.begin_change().await?;
         let leader = self.hand_over(to, &changing).await?;
@@ -85,6 +87,21 @@ impl Group {
         }
         let why = format!("node {to} has not taken over yet");
         Err(ChangeError::Late(why))
+    }
+
+    /// openraft never ends a transfer: the leader serves nothing and stands for no election. If its successor
+    /// is lost and the third voter is a witness, nobody else stands either. So it steps down, by a vote in the
+    /// next term for node 0, which no node is and every candidate outranks.
+    pub(super) fn step_down_after_failed_transfer(&self) {
+        let has_failed = self.has_asked_for_a_successor() && !self.conduct.handing_over.get();
+        if !has_failed || !self.is_leader() || self.pending.is_blocked() {
+            return;
+        }
+        let vote = Vote::new(self.conduct.gave_up_lease_in.get() + 1, 0);
+        let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
+        let raft = self.raft.clone();
+        // Rejected while a lease holds. The next call tries again.
+        drop(Glommio::spawn(async move { raft.vote(request).await }));
     }
 
     /// Who takes over: `to`, or of the voters that can be reached and would, the one that has the most of

@@ -46,6 +46,7 @@ impl Group {
         if self.is_joint() && self.is_leader() && !self.conduct.is_changing() {
             self.complete_abandoned();
         }
+        self.step_down_after_failed_transfer();
     }
 
     /// Completes a change of membership whose leader did not come to its second step.

@@ -48,6 +48,8 @@ pub struct Lan {
     held: RefCell<Vec<oneshot::Sender<()>>>,
     /// State of the generator that decides what is lost.
     dice: Cell<u64>,
+    /// See [`Lan::cut_before`].
+    pending_cut: Cell<Option<(&'static str, u64)>>,
 }
 
 impl Lan {
@@ -121,6 +123,11 @@ impl Lan {
         self.part(&[id], &others);
     }
 
+    /// Cuts `id` off as soon as a message of `kind` is sent to it.
+    pub fn cut_before(&self, kind: &'static str, id: u64) {
+        self.pending_cut.set(Some((kind, id)));
+    }
+
     /// Heals all ways of `id`.
     pub fn heal(&self, id: u64) {
         self.ways
@@ -167,6 +174,10 @@ impl Lan {
 
     /// Takes a message from one node to another, behind those of its kind before it.
     async fn carry(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
+        if self.pending_cut.get() == Some((kind, to)) {
+            self.pending_cut.take();
+            self.cut(to);
+        }
         let (ended, end) = oneshot::channel();
         let before = self.lines.borrow_mut().insert((from, to, kind), end);
         let way = self.way(from, to);

@@ -88,6 +88,29 @@ fn nobody_leads_who_lacks_what_the_witness_knows() {
 }
 
 #[test]
+fn a_leader_whose_successor_is_lost_leads_again() {
+    Glommio::run(async {
+        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let (leader, follower) = with_data(&cluster).await;
+        propose(leader, 0..5).await;
+        agree(&cluster, 5).await;
+        cluster.lan.cut_before("transfer", follower.id);
+        // It may be refused before it begins, on a busy machine.
+        while cluster.lan.served("transfer") == 0 {
+            let late = leader.group.transfer(Some(follower.id)).await;
+            assert!(matches!(late, Err(ChangeError::Late(_))), "{late:?}");
+        }
+        let term = leader.group.standing().term;
+        let leads_again = || leader.group.is_leader() && leader.group.standing().term > term;
+        until(|| leads_again().then_some(())).await;
+        propose(leader, 5..10).await;
+        cluster.lan.heal(follower.id);
+        agree(&cluster, 10).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_witness_is_handed_nothing() {
     Glommio::run(async {
         let mut cluster = Cluster::of_members(&two_and_a_witness()).await;
