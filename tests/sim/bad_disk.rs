@@ -7,7 +7,7 @@ use quorate::rt::sim;
 use quorate::rt::sim::storage::{Device, Health};
 
 use crate::cluster::Cluster;
-use crate::nemesis::{Fault, all_are_voters, pause};
+use crate::nemesis::{Fault, all_are_voters, pause, transfer};
 use crate::outages;
 use crate::run::Plan;
 use crate::workload::Worker;
@@ -23,6 +23,12 @@ pub async fn story(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Op
         return None;
     }
     let health = [Health::Stalled, Health::Full][sim::below(2) as usize];
+    if sim::below(2) == 0 {
+        // The successor may be the victim, which accepts and then cannot save its vote.
+        Device::Votes.set(victim.number, health);
+        transfer(cluster);
+        pause(200, 300).await;
+    }
     for device in Device::ALL {
         device.set(victim.number, health);
     }
@@ -37,6 +43,10 @@ pub async fn story(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Op
             expect_service(cluster, client, &what).await;
         }
         None => cluster.alarm(format!("{what} and no other node leads")),
+    }
+    if sim::below(3) == 0 {
+        // Whatever queues up at a blocked core must not keep it from recovering.
+        pause(60_000, 90_000).await;
     }
     outages::end(victim);
     Some(())
@@ -63,7 +73,7 @@ async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, 
 
 #[test]
 fn a_cluster_with_one_bad_disk_elects_and_serves() {
-    for seed in 0..24 {
+    for seed in 0..60 {
         let mut plan = Plan::of_three(seed, &[Fault::BadDisk]);
         plan.setup.has_witness = seed % 3 == 1;
         plan.setup.has_zones = seed % 3 == 2;

@@ -355,7 +355,7 @@ fn checkpoint(cluster: &Cluster) {
     });
 }
 
-fn transfer(cluster: &Cluster) {
+pub fn transfer(cluster: &Cluster) {
     for machine in cluster.machines.iter().filter(|one| one.leads()) {
         on_node(machine, |running| async move {
             let _ = running.transfer().await;
