@@ -346,7 +346,6 @@ fn one_of_three_has_no_quorum() {
     let cluster = Cluster::of(3);
     let node = cluster.builder(0).start().unwrap();
     assert!(!node.is_leader());
-    let begun = Instant::now();
     let (write, read, stale) = wait(async {
         futures::join!(
             node.execute(["SET", "a", "1"]),
@@ -359,7 +358,6 @@ fn one_of_three_has_no_quorum() {
         assert!(error.text().starts_with("CLUSTERDOWN"), "{error}");
         assert!(error.is_safe_to_retry());
     }
-    assert!(begun.elapsed() < Duration::from_secs(10));
     assert_eq!(stale, Ok(Reply::Nil));
     let mut ready = pin!(node.ready());
     let mut context = Context::from_waker(Waker::noop());

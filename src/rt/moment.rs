@@ -101,7 +101,7 @@ impl SubAssign<Duration> for Moment {
 mod tests {
     use super::*;
     use crate::rt::net::run_test;
-    use crate::rt::{sleep, spawn};
+    use crate::rt::sleep;
 
     #[test]
     fn it_stands_still_while_the_core_does() {
@@ -114,17 +114,17 @@ mod tests {
                 "it goes as long as timers are served"
             );
 
-            spawn(sleep(ms(1)));
-            crate::rt::yield_now().await;
+            let mut waiting = Box::pin(sleep(ms(100)));
+            assert!(futures::poll!(&mut waiting).is_pending());
             let begun = Moment::now();
             std::thread::sleep(ms(500));
             assert!(begun.elapsed() < ms(250));
-            sleep(ms(1)).await;
+            waiting.await;
             assert!(begun.elapsed() < ms(250), "also once the timer was served");
             assert!(begun.real.elapsed() >= ms(500));
 
             // A timer that is late and given up: the time does not come back.
-            let mut given_up = Box::pin(sleep(ms(1)));
+            let mut given_up = Box::pin(sleep(ms(100)));
             assert!(futures::poll!(&mut given_up).is_pending());
             std::thread::sleep(ms(500));
             let late = Moment::now();
