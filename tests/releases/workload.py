@@ -66,8 +66,8 @@ def encodings(client: Client, p: str) -> None:
 
 
 def oversized(client: Client) -> None:
-    """A key and a value that each exceed a checkpoint row."""
-    client.call("MSET", "k" * 70000, "long key", "long value", "v" * 1100000 + "end")
+    """A key and a value that each exceed a checkpoint row. From 1286908 on, three log entries."""
+    client.call("MSET", "k" * 70000, "long key", "long value", "v" * 2700000 + "end")
 
 
 def changed_results(client: Client, p: str) -> None:
