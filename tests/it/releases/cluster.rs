@@ -65,6 +65,8 @@ fn converges(leader: usize, last: usize) {
         let Some(mut nodes) = Upgraded::unpack(release, "cluster") else {
             return;
         };
+        // After a machine crash, a node votes only once it has heard from every voter.
+        nodes.fixture.undo_reboot();
         nodes.start(&[LAGGING, leader]);
         nodes.verify(&[LAGGING, leader]);
         let snapshots = nodes.cluster.number(LAGGING, "raft_snapshots_taken");

@@ -38,6 +38,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
+    /// The directories look as after a reboot, whichever machine recorded them.
     pub fn unpack(release: &str, name: &str) -> Fixture {
         let archive = path(release, &format!("{name}.tar.gz"));
         let home = tempfile::tempdir().unwrap();
@@ -48,10 +49,27 @@ impl Fixture {
         let expected = std::fs::read(home.path().join("expected.json")).unwrap();
         let expected: Expected = serde_json::from_slice(&expected).unwrap();
         assert!(!expected.queries.is_empty());
-        Fixture {
+        let fixture = Fixture {
             home,
             archive,
             expected,
+        };
+        fixture.set_boot_id("an-earlier-boot");
+        fixture
+    }
+
+    /// Makes the directories look as if only their processes had died.
+    pub fn undo_reboot(&self) {
+        let current = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+        self.set_boot_id(current.trim());
+    }
+
+    fn set_boot_id(&self, id: &str) {
+        for node in 0..self.expected.nodes.len() {
+            let path = self.directory(node).join("log/mark");
+            let mark = std::fs::read_to_string(&path).unwrap();
+            let recorded = mark.lines().find_map(|line| line.strip_prefix("boot "));
+            std::fs::write(path, mark.replace(recorded.unwrap(), id)).unwrap();
         }
     }
 
