@@ -146,8 +146,12 @@ impl RaftLogReader<Types> for LogStore {
         }
     }
 
+    /// Empty if `start` is purged. openraft purges under a replication stream that it has abandoned,
+    /// and that stream would send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.entries(start..end, REPLICATE_BYTES_MAX).await
+        let entries = self.entries(start..end, REPLICATE_BYTES_MAX).await?;
+        let begins = entries.first().is_some_and(|one| one.log_id.index == start);
+        Ok(if begins { entries } else { Vec::new() })
     }
 
     /// Reads a slice at a time: after a restart the range is the whole log. Ends with the log; a

@@ -89,6 +89,27 @@ fn answers_come_in_the_order_of_their_requests() {
 }
 
 #[test]
+fn a_stream_whose_next_entries_are_purged_ends() {
+    Glommio::run(async {
+        let (peers, mut client) = client().await;
+        let stuck = || AppendEntriesRequest {
+            entries: Vec::new(),
+            leader_commit: Some(id(1, 9)),
+            ..append(5)
+        };
+        let input = stream::iter([stuck(), stuck()]).chain(stream::pending());
+        let mut answers = client.stream_append(input, option()).await.unwrap();
+        assert!(poll!(answers.next()).is_pending());
+        peers.answer(0, Response::Success);
+        assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1, 4))));
+        assert!(matches!(
+            poll!(answers.next()),
+            std::task::Poll::Ready(None)
+        ));
+    });
+}
+
+#[test]
 fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
     Glommio::run(async {
         let higher = Vote::new(2, 3);

@@ -98,6 +98,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     }
 
     fn take(&mut self, mut request: AppendEntriesRequest<Types>) {
+        if request.entries.is_empty() && request.prev_log_id < request.leader_commit {
+            // The next entries were purged, and the input would repeat this request for ever.
+            // openraft switches to its current plan for this peer only when the stream ends.
+            self.input = None;
+            return self.begin(request);
+        }
         if self.line.is_witness
             && let Some(last) = request.entries.last()
         {

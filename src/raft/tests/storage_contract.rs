@@ -142,6 +142,17 @@ fn a_limited_read_returns_an_entry_that_exceeds_the_limit() {
 }
 
 #[test]
+fn a_limited_read_never_skips_purged_entries() {
+    on_both_backends(async |mut on| {
+        on.store.purge(id(1, 9)).await.unwrap();
+        let entries = on.store.limited_get_log_entries(5, 20).await.unwrap();
+        assert!(entries.is_empty());
+        let entries = on.store.limited_get_log_entries(10, 20).await.unwrap();
+        assert_eq!(entries[0].log_id, id(1, 10));
+    });
+}
+
+#[test]
 fn an_entry_from_disk_asks_followers_for_a_sync() {
     on_both_backends(async |mut on| {
         let entries = on.store.limited_get_log_entries(0, 5).await.unwrap();
