@@ -48,7 +48,13 @@ impl State {
                 Way::Proxied { .. } => BATCH_PATIENCE_MS,
                 _ => sent_ms,
             };
-            batch.since_ms.max(since_ms) + patience_ms + large_ms < now_ms
+            // A lost batch may never be in the log, and blocks the queue: others' large writes must not
+            // extend its timeout.
+            let since_ms = match batch.way {
+                Way::Lost { .. } => batch.since_ms,
+                _ => batch.since_ms.max(since_ms),
+            };
+            since_ms + patience_ms + large_ms < now_ms
         };
         let (outgoing, trouble) = (&mut self.outgoing, &self.trouble);
         self.queue.expire(is_due, |batch| {

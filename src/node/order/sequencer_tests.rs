@@ -216,6 +216,29 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     assert!(matches!(state.outgoing.front(), Some(Outgoing::Deliver(_))));
 }
 
+#[test]
+fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
+    let mut state = State::new(7);
+    state.look(Standing {
+        term: 1,
+        authority: Authority::Follower { leader: 8 },
+    });
+    state.submit(batch(8), 1);
+    state.prepare_forward(1);
+    let lost = state.take_forward().unwrap();
+    state.forward_ended(lost.call, &Forwarded::Unknown, 2);
+    state.submit(batch(16), 2);
+    let now_ms = 2 * crate::limits::BATCH_PATIENCE_MS;
+    state.large_ms = now_ms;
+    state.give_up(now_ms);
+    assert!(matches!(
+        state.outgoing.make_contiguous(),
+        [Outgoing::Refuse(_, Unavailable::Uncertain)]
+    ));
+    state.prepare_forward(now_ms);
+    assert!(state.take_forward().is_some(), "the next write is sent");
+}
+
 /// Node 7's own batches, and those of node 8, its follower.
 const OWN: u64 = 7;
 const OTHER: u64 = 8;
