@@ -22,7 +22,7 @@
 //! 1. Raise [`NEWEST`](version::NEWEST), once for each release that needs it.
 //! 2. A new command says so in its `Spec::version`. Before the rise it is refused, and never logged.
 //! 3. What a logged command does, and what it answers, is the same for both: a handler that changes
-//!    asks `context.catalog.version()`.
+//!    asks `context.since(version)`.
 //! 4. What nodes write into the log, into checkpoints, and to each other keeps its layout until the
 //!    rise. Each layout has a version byte of its own; the build reads both, and writes the new one
 //!    from the rise on.
@@ -144,6 +144,15 @@ impl Catalog {
         let mut catalog = Catalog::default();
         catalog.apply(image)?;
         Ok(catalog)
+    }
+
+    /// An empty catalog at a cluster version.
+    #[cfg(test)]
+    pub fn at_version(version: u16) -> Catalog {
+        Catalog {
+            version,
+            ..Catalog::default()
+        }
     }
 
     /// Applies a change as the log has it. O(bytes of the change, rows of the catalog).

@@ -5,8 +5,11 @@ use std::sync::LazyLock;
 /// The first one.
 pub const FIRST: u16 = 1;
 
+/// Adds `PUBLISH` and configurable limits in scripts, and the commands of Redis 8.8 and Valkey 9.1.
+pub const SECOND: u16 = 2;
+
 /// The newest that this build speaks. It speaks every earlier one as well.
-pub const NEWEST: u16 = 1;
+pub const NEWEST: u16 = SECOND;
 
 /// What to do where a version is too high.
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \

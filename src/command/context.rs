@@ -111,6 +111,12 @@ impl Context<'_> {
         self.keys_ms == 0
     }
 
+    /// Whether the cluster version is at least `version` at this log position.
+    #[inline]
+    pub fn since(&self, version: u16) -> bool {
+        self.catalog.version() >= version
+    }
+
     /// The catalog with what this command, or one before it in the same transaction, has changed.
     pub fn latest_catalog(&self) -> &Catalog {
         self.revised.as_deref().unwrap_or(self.catalog)

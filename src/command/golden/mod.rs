@@ -30,7 +30,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, version};
 use crate::keyspace::{Change, Events, Keyspace, Outlet, Passed};
 use crate::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
@@ -83,7 +83,7 @@ impl Scene {
         Scene {
             keyspace: Keyspace::new(1),
             others: Vec::new(),
-            catalog: Arc::default(),
+            catalog: Arc::new(Catalog::at_version(version::NEWEST)),
             db: 0,
             now_ms: NOW_MS,
             version: 0,
@@ -92,6 +92,14 @@ impl Scene {
             shards: 1,
             changes: Vec::new(),
             passed: Passed::default(),
+        }
+    }
+
+    /// A scene at an earlier cluster version, for results that old log entries must keep.
+    pub fn at_version(version: u16) -> Scene {
+        Scene {
+            catalog: Arc::new(Catalog::at_version(version)),
+            ..Scene::new()
         }
     }
 

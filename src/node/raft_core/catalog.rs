@@ -33,7 +33,8 @@ pub struct CatalogKeeper {
     version: Cell<u16>,
     /// When the other members were last asked what they speak.
     asked_ms: Cell<u64>,
-    /// The lowest version that all members speak, as they have just said.
+    /// The lowest version that all members speak, as they have just said; the first version if one did
+    /// not answer.
     told: Rc<Cell<Option<u16>>>,
     /// When this node's last change was proposed, until the catalog is another.
     proposed_ms: Cell<Option<u64>>,
@@ -191,15 +192,16 @@ impl Raft {
         Proposer::standing(&self.group).authority == Authority::Alone
     }
 
-    /// Whether a node that has run its log may serve: one that is alone does so with the settings
-    /// that its file has for all nodes.
+    /// Whether a node that has run its log may serve: one that is alone does so at its newest
+    /// version, with the settings that its file has for all nodes.
     pub fn is_settled(&self, catalog: &Catalog) -> bool {
         if !self.is_alone() {
             return true;
         }
         let keeper = &self.catalog;
-        let is_settled =
-            keeper.differing(catalog).is_empty() && keeper.users_asked(catalog).is_none();
+        let is_settled = catalog.version() >= version::spoken()
+            && keeper.differing(catalog).is_empty()
+            && keeper.users_asked(catalog).is_none();
         if is_settled {
             // What a client sets from now on is newer.
             keeper.forget_lines(catalog);
@@ -234,15 +236,22 @@ impl Raft {
         }
         let is_alone = standing.authority == Authority::Alone;
         let mut told = keeper.told.take();
-        if catalog.version() < version::spoken() && is_due(keeper.asked_ms.get()) {
+        if catalog.version() < version::spoken() && (is_alone || is_due(keeper.asked_ms.get())) {
             keeper.asked_ms.set(clock::steady_ms());
             match &self.cluster {
                 Some(cluster) if !is_alone => {
                     let (cluster, told) = (cluster.clone(), keeper.told.clone());
-                    rt::spawn(async move { told.set(cluster.spoken_by_all().await) });
+                    rt::spawn(async move {
+                        let spoken = cluster.spoken_by_all().await;
+                        told.set(Some(spoken.unwrap_or(version::FIRST)));
+                    });
                 }
                 _ => told = Some(version::spoken()),
             }
+        }
+        // Clients are admitted once the catalog has begun, so a new cluster begins at its members' version.
+        if told.is_none() && !catalog.has_begun() && catalog.version() < version::spoken() {
+            return None;
         }
         let change = keeper.change(catalog, is_alone, told);
         let change = change.or_else(|| keeper.default_user_reset(catalog));

@@ -12,7 +12,7 @@ use super::ledger;
 use crate::kit::{Cluster, SMALL, Value, bulk, integer, ok};
 
 /// `catalog::version::PRETENDED`, with the version behind the newest.
-const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "2");
+const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "3");
 
 const CLIENTS: usize = 3;
 
@@ -44,16 +44,16 @@ fn upgrade(cluster: &mut Cluster) {
     replace(cluster, 0, true);
     replace(cluster, 1, true);
     replace(cluster, 1, false);
-    expect_version(cluster, "1");
+    expect_version(cluster, "2");
     let early = cluster.connect(0).ask(append);
     let early = refusal(&early);
-    assert!(early.contains("exists from version 2"), "{early}");
+    assert!(early.contains("exists from version 3"), "{early}");
     let unknown = cluster.connect(2).ask(append);
     assert!(refusal(&unknown).contains("unknown command"), "{unknown:?}");
     replace(cluster, 1, true);
-    expect_version(cluster, "1");
-    replace(cluster, 2, true);
     expect_version(cluster, "2");
+    replace(cluster, 2, true);
+    expect_version(cluster, "3");
     for node in 0..3 {
         let reply = cluster.connect(node).ask(append);
         assert_eq!(reply, integer(1 + node as i64));
