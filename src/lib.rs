@@ -152,6 +152,7 @@
 
 pub mod address;
 pub mod clock;
+pub mod compat;
 pub mod error;
 pub mod glob;
 pub mod limits;

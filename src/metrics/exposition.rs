@@ -5,7 +5,6 @@
 use std::fmt::{Display, Write};
 
 use super::histogram::Histogram;
-use super::sections::REDIS_VERSION;
 use super::snapshot::{Fields, Snapshot};
 
 /// Slots of Redis Cluster, all of which one leader has.
@@ -130,7 +129,7 @@ fn instance(page: &mut Page, snapshot: &Snapshot) {
     page.family("redis_instance_info", GAUGE, "What this node is.");
     let labels = [
         ("role", text(replication, "role")),
-        ("redis_version", REDIS_VERSION),
+        ("redis_version", crate::compat::REDIS_VERSION),
         ("redis_build_id", ""),
         ("redis_mode", server.mode()),
         ("os", &server.os),

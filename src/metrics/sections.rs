@@ -7,12 +7,11 @@
 //! - estimates of its expiry cycle, and the LRU clock;
 //! - traffic between nodes, which is not counted in bytes.
 
+use crate::compat::REDIS_VERSION;
+
 use super::histogram::Histogram;
 use super::info::Lines;
 use super::snapshot::Snapshot;
-
-/// The Redis release whose commands and replies this server speaks.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// How often a core looks after what no request sets going.
 const TICKS_PER_SECOND: u32 = 10;

@@ -6,6 +6,7 @@ use crate::source::{report, sources};
 const RANKS: &[(&str, u32)] = &[
     ("address", 0),
     ("clock", 0),
+    ("compat", 0),
     ("error", 0),
     ("glob", 0),
     ("limits", 0),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::catalog::Catalog;
 use crate::checkpoint::{Store, Walk};
 use crate::clock;
+use crate::compat::REDIS_VERSION;
 use crate::error::Fatal;
 use crate::limits::RDB_PART_BYTES;
 use crate::node::feed::{Feed, Feeder};
@@ -78,7 +79,7 @@ pub fn pour_into(
 fn write(walk: Walk, has_functions: bool, takes_own: bool, feeder: &Feeder) -> Result<bool, Fatal> {
     let now_s = (clock::now_ms() / 1000).to_string();
     let about = [
-        ("redis-ver", "7.2.0"),
+        ("redis-ver", REDIS_VERSION),
         ("redis-bits", "64"),
         ("ctime", &now_s),
         ("quorate-ver", env!("CARGO_PKG_VERSION")),

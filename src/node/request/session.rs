@@ -1,6 +1,7 @@
 //! Commands that a connection answers from its session.
 
 use crate::command::{resolve, split_with};
+use crate::compat::REDIS_VERSION;
 use crate::config::Consistency;
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
@@ -177,9 +178,6 @@ fn with(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     client.session.consistency = consistency;
     flow
 }
-
-/// The version of Redis whose commands and replies this server speaks.
-pub const REDIS_VERSION: &str = "7.2.0";
 
 /// `PING [message]`
 fn ping(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {

@@ -6,7 +6,6 @@ import time
 
 import redis
 from redis.cache import CacheConfig
-from redis.connection import CacheProxyConnection
 
 PORT = int(sys.argv[1])
 
@@ -169,8 +168,6 @@ def watching():
 
 def caching():
     """What was read comes from the client's own cache until somebody changes it."""
-    # redis-py refuses Redis 7.2 here, though that has all that is needed.
-    CacheProxyConnection.MIN_ALLOWED_VERSION = "7.2.0"
     cached = connect(protocol=3, cache_config=CacheConfig())
     other = connect()
     cache = cached.get_cache()
