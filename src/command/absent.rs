@@ -35,7 +35,8 @@ impl Absent {
         spec.each_key(args, |at| {
             let access = if is_first { first } else { rest };
             is_first = false;
-            if (access.reads() || spec.is_taking()) && context.peek_entry(args.get(at)).is_none() {
+            let may_read = access.reads() || access.varies() || spec.is_taking();
+            if may_read && context.peek_entry(args.get(at)).is_none() {
                 keys.push(Text::key(args.get(at)));
             }
         });

@@ -4,9 +4,11 @@
 //! list here is of those that differ. Introspection reads it, and who asks what a user may do.
 
 use crate::acl::Permission;
+use crate::catalog::version;
 use crate::resp::Args;
 
 use super::spec::Spec;
+use super::string::compares;
 
 /// What a command does to one of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +51,8 @@ const REMOVE: Access = access("RM", &["delete"]);
 const NO_KEY: Access = access("not_key", &[]);
 /// Depends on the options.
 const VARIABLE: Access = access("RW", &["access", "update", "variable_flags"]);
+/// Removes the key, after comparing its value if the options say so.
+const VARIABLE_DELETE: Access = access("RW", &["delete", "variable_flags"]);
 
 /// Names, what is done to the first key, and to those behind it where that differs.
 const LIST: &[(&[&str], Access, Option<Access>)] = &[
@@ -156,7 +160,14 @@ const LIST: &[(&[&str], Access, Option<Access>)] = &[
         Some(INSERT),
     ),
     (
-        &["mset", "psetex", "restore", "restore-asking", "setex"],
+        &[
+            "mset",
+            "msetex",
+            "psetex",
+            "restore",
+            "restore-asking",
+            "setex",
+        ],
         OVERWRITE,
         None,
     ),
@@ -189,6 +200,7 @@ const LIST: &[(&[&str], Access, Option<Access>)] = &[
     (&["pfcount", "pfdebug"], REFORM, None),
     (&["pfmerge"], GROW, Some(READ)),
     (&["bitfield", "set"], VARIABLE, None),
+    (&["delex"], VARIABLE_DELETE, None),
     (&["spublish", "ssubscribe", "sunsubscribe"], NO_KEY, None),
 ];
 
@@ -205,17 +217,32 @@ impl Access {
     /// As [`Access::of`], for one request: what depends on its options is settled.
     pub fn of_request(spec: &Spec, args: Args<'_>) -> (Access, Access) {
         let (first, rest) = Self::of(spec);
-        if first != VARIABLE {
+        if !first.varies() {
             return (first, rest);
         }
         let has = |word: &str| (2..args.len()).any(|at| args.is(at, word));
         let settled = match spec.name {
             "bitfield" if has("set") || has("incrby") => MODIFY,
             "bitfield" => READ,
+            "delex" if args.len() > 2 => DELETE,
+            "delex" => REMOVE,
             _ if has("get") => MODIFY,
             _ => OVERWRITE,
         };
         (settled, settled)
+    }
+
+    /// As [`Access::of_request`], for `COMMAND GETKEYSANDFLAGS` at a cluster version. It needs the
+    /// same permissions.
+    pub(super) fn reported(spec: &Spec, args: Args<'_>, version: u16) -> (Access, Access) {
+        match Self::of_request(spec, args) {
+            (OVERWRITE, _)
+                if spec.name == "set" && version >= version::SECOND && compares(args) =>
+            {
+                (UPDATE, UPDATE)
+            }
+            settled => settled,
+        }
     }
 
     fn by_flags(spec: &Spec) -> Access {
@@ -244,7 +271,7 @@ impl Access {
 
     /// Whether the request's options say what it is.
     pub fn varies(self) -> bool {
-        self == VARIABLE
+        self == VARIABLE || self == VARIABLE_DELETE
     }
 
     /// The flags' names, in Redis' order.

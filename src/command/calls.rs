@@ -13,7 +13,7 @@ use crate::slot::slot_of;
 use super::context::Context;
 use super::eventual::refused_by_eventual;
 use super::following::READ_ONLY;
-use super::introspect::command;
+use super::introspect::command_at;
 use super::permission::{Denied, permits};
 use super::resolve::resolve;
 use super::spec::{Flags, Reach, Route, Spec};
@@ -284,7 +284,9 @@ impl<'s, 'c> Calls<'s, 'c> {
                 let parts = [now_ms / 1000, now_ms % 1000 * 1000];
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
-            name if name.starts_with("command") => command(args)?,
+            name if name.starts_with("command") => {
+                command_at(args, self.context.catalog.version())?
+            }
             _ => return Err(NOT_ALLOWED),
         })
     }

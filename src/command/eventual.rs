@@ -8,6 +8,7 @@ use crate::limits::EVENTUAL_REQUEST_BYTES_MAX;
 use crate::resp::{Args, Error, parse_int};
 
 use super::spec::{Group, Keys, Spec};
+use super::string::unbounded_increment;
 use super::table::table;
 use super::transaction::REFUSED;
 
@@ -17,7 +18,9 @@ const TAKEN: &[&str] = &[
     "decr",
     "decrby",
     "del",
+    "delex",
     "delifeq",
+    "digest",
     "eval",
     "eval_ro",
     "evalsha",
@@ -36,9 +39,11 @@ const TAKEN: &[&str] = &[
     "getset",
     "incr",
     "incrby",
+    "increx",
     "keys",
     "mget",
     "mset",
+    "msetex",
     "msetnx",
     "persist",
     "pexpire",
@@ -59,11 +64,16 @@ const TAKEN: &[&str] = &[
     "unlink",
 ];
 
+/// An application's own command may have the name of one in the list.
+fn is_listed(spec: &Spec) -> bool {
+    spec.id < super::own::FIRST && TAKEN.contains(&spec.name)
+}
+
 /// By the commands' ids.
 static IS_TAKEN: LazyLock<Vec<bool>> = LazyLock::new(|| {
     let mut taken = vec![false; usize::from(REFUSED) + 1];
     taken[usize::from(REFUSED)] = true;
-    for spec in table().iter().filter(|spec| TAKEN.contains(&spec.name)) {
+    for spec in table().iter().filter(|spec| is_listed(spec)) {
         let id = usize::from(spec.id);
         taken.resize(taken.len().max(id + 1), false);
         taken[id] = true;
@@ -71,11 +81,18 @@ static IS_TAKEN: LazyLock<Vec<bool>> = LazyLock::new(|| {
     taken
 });
 
+/// Concurrent increments are added up, which no bound survives; floats depend on the order.
+const BOUNDED: Error = Error::fixed(
+    "ERR INCREX with BYFLOAT, LBOUND, UBOUND or SATURATE is refused in an eventual database: other nodes \
+     may increment at the same moment. Use a database with a log",
+);
+
 /// Why a command is refused in an eventual database, where it is.
 #[inline]
 pub fn refused_by_eventual(spec: &Spec, args: Args<'_>) -> Option<Error> {
     let is_taken = IS_TAKEN.get(usize::from(spec.id)).copied();
     match is_taken.unwrap_or(false) && args.extent() <= EVENTUAL_REQUEST_BYTES_MAX {
+        true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => Some(BOUNDED),
         true => None,
         false => Some(refusal(spec, args)),
     }
@@ -84,7 +101,7 @@ pub fn refused_by_eventual(spec: &Spec, args: Args<'_>) -> Option<Error> {
 #[cold]
 fn refusal(spec: &Spec, args: Args<'_>) -> Error {
     let name = spec.name.to_uppercase().replace('|', " ");
-    if TAKEN.contains(&spec.name) {
+    if is_listed(spec) {
         return Error::new(format!(
             "ERR a request to an eventual database has {} MB at most, and this {name} has {}: use a database \
              with a log",
@@ -110,6 +127,7 @@ pub fn added_by(spec: &Spec, args: Args<'_>) -> Option<i64> {
         "decr" => Some(-1),
         "incrby" => parse_int(args.get(2)),
         "decrby" => parse_int(args.get(2)).and_then(i64::checked_neg),
+        "increx" => unbounded_increment(args).ok().flatten(),
         _ => None,
     }
 }

@@ -1,6 +1,10 @@
 //! Times that arguments name: `EX`, `PXAT`, `EXPIRE` and the like.
 
+use crate::catalog::version;
+use crate::limits::EXPIRY_MS_MAX;
 use crate::resp::{Error, parse_int};
+
+use super::context::Context;
 
 /// How a time is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +99,24 @@ pub(super) fn expiry_at(time: &[u8], unit: Unit, now_ms: u64, command: &str) -> 
         .and_then(|time| unit.resolve(time, now_ms))
         .map(|at_ms| at_ms as u64)
         .ok_or_else(|| invalid_time(command))
+}
+
+/// A stored expiry as commands report and compare it. At cluster version 1, `RESTORE` could store one
+/// above [`EXPIRY_MS_MAX`], which then read as negative.
+pub(super) fn reported(context: &Context<'_>, at_ms: u64) -> u64 {
+    match context.since(version::SECOND) {
+        true => at_ms.min(EXPIRY_MS_MAX),
+        false => at_ms,
+    }
+}
+
+/// The timeout of `WAIT`, `WAITAOF` or `CLIENT PAUSE`, in ms.
+///
+/// # Errors
+/// Redis' when it is no number, negative, or ends after the latest Unix time.
+pub fn timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
+    let text = "ERR timeout is not an integer or out of range";
+    super::blocking::of_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
 }
 
 /// Redis' text for a time that cannot be.

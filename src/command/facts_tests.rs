@@ -1,11 +1,12 @@
-//! What `COMMAND` says of each command, held against Redis 7.2: the version that a node announces.
+//! What `COMMAND` says of each command, held against Redis 7.2, and against Redis 8.8 and Valkey 9.1 for
+//! what came later.
 
 use std::collections::BTreeMap;
 
 use super::golden::redis::Redis;
 use super::resolve::tests::request;
-use super::{command, public};
-use crate::resp::Reply;
+use super::{command, public, resolve};
+use crate::resp::{Protocol, Reply, encode};
 
 /// A value as both ways of writing it have it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,13 +133,20 @@ fn parse(rest: &mut &str) -> Fact {
 }
 
 /// Arguments that commands have since a later version.
-const LATER: &[(&str, &str)] = &[("set", "comparison-value"), ("xreadgroup", "min-idle-time")];
+const LATER: &[(&str, &str)] = &[("xreadgroup", "min-idle-time")];
 
-fn redis_says(line: &str) -> Option<Fact> {
-    let mut redis = Redis::start_pinned("redis-7.2")?;
-    redis.run_line("HELLO 3");
-    let reply = String::from_utf8(redis.run_line(line)).expect("UTF-8");
-    Some(parse(&mut reply.as_str()))
+/// The reference servers, oldest first.
+const SERVERS: [&str; 3] = ["redis-7.2", "redis-8", "valkey-9"];
+
+/// What each of [`SERVERS`] answers.
+fn servers_say(line: &str) -> Option<Vec<Fact>> {
+    let ask = |server| {
+        let mut redis = Redis::start_pinned(server)?;
+        redis.run_line("HELLO 3");
+        let reply = String::from_utf8(redis.run_line(line)).expect("UTF-8");
+        Some(parse(&mut reply.as_str()))
+    };
+    SERVERS.into_iter().map(ask).collect()
 }
 
 fn quorate_says(line: &str) -> Fact {
@@ -166,11 +174,14 @@ fn docs_by_name(docs: &Fact, found: &mut BTreeMap<String, Fact>) {
 
 #[test]
 fn command_info_is_that_of_redis() {
-    let Some(theirs) = redis_says("COMMAND") else {
+    let Some(theirs) = servers_say("COMMAND") else {
         return;
     };
     let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
-    by_name(&theirs.without(&["notes"]), &mut redis);
+    // The oldest server that has a command counts.
+    for said in theirs.iter().rev() {
+        by_name(&said.without(&["notes"]), &mut redis);
+    }
     by_name(&quorate_says("command"), &mut quorate);
     let mut compared = 0;
     for (name, info) in &quorate {
@@ -182,21 +193,31 @@ fn command_info_is_that_of_redis() {
     assert!(compared > public().count());
 }
 
+/// `COMMAND DOCS` by name: ours, and that of each of [`SERVERS`].
+type Docs = BTreeMap<String, Fact>;
+
+fn all_docs() -> Option<(Docs, Vec<Docs>)> {
+    let flat = |docs: &Fact| {
+        let mut found = BTreeMap::new();
+        docs_by_name(docs, &mut found);
+        found
+    };
+    let theirs = servers_say("COMMAND DOCS")?;
+    Some((
+        flat(&quorate_says("command docs")),
+        theirs.iter().map(flat).collect(),
+    ))
+}
+
 #[test]
 fn command_docs_are_those_of_redis() {
-    let Some(theirs) = redis_says("COMMAND DOCS") else {
+    let Some((quorate, servers)) = all_docs() else {
         return;
     };
-    let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
-    docs_by_name(&theirs, &mut redis);
-    docs_by_name(&quorate_says("command docs"), &mut quorate);
-    let compared = quorate.keys().filter(|name| redis.contains_key(*name));
+    let compared = quorate.keys().filter(|name| servers[0].contains_key(*name));
     assert!(compared.count() > public().count());
-    for (name, docs) in &quorate {
-        // Redis does not describe the arguments of `DEBUG`.
-        let Some(expected) = redis.get(name).filter(|_| name != "debug") else {
-            continue;
-        };
+    // Redis does not describe the arguments of `DEBUG`.
+    for (name, docs) in quorate.iter().filter(|(name, _)| *name != "debug") {
         for field in [
             "since",
             "group",
@@ -210,13 +231,129 @@ fn command_docs_are_those_of_redis() {
                 match field {
                     "arguments" => {
                         let fact = fact.without(&["since", "deprecated_since"]);
+                        // Valkey gives the count of fields a key specification.
+                        let fact = match name == "hsetex" {
+                            true => fact.without(&["key_spec_index"]),
+                            false => fact,
+                        };
                         let later = LATER.iter().find(|(command, _)| command == name);
                         Some(later.map_or(fact.clone(), |(_, one)| fact.without_argument(one)))
                     }
                     _ => Some(fact.clone()),
                 }
             };
-            assert_eq!(said(docs), said(expected), "{name}: {field}");
+            let theirs = servers.iter().filter_map(|server| server.get(name));
+            let (ours, theirs): (_, Vec<_>) = (said(docs), theirs.map(said).collect());
+            assert!(
+                theirs.is_empty() || theirs.contains(&ours),
+                "{name}: {field}: {ours:?} is none of {theirs:?}"
+            );
         }
+    }
+}
+
+/// The keywords among a command's arguments.
+fn tokens(docs: &Fact) -> Vec<String> {
+    let own = docs.map().get("token").map(Fact::text);
+    let arguments = docs.map().get("arguments").map_or(&[][..], Fact::items);
+    own.into_iter()
+        .chain(arguments.iter().flat_map(tokens))
+        .collect()
+}
+
+#[test]
+fn data_types_have_every_command_and_option_of_redis_and_valkey() {
+    const GROUPS: &str = "string generic bitmap list set hash sorted-set geo hyperloglog";
+    let Some((quorate, servers)) = all_docs() else {
+        return;
+    };
+    let mut lacking = Vec::new();
+    for (name, docs) in servers.iter().flatten() {
+        let group = docs.map()["group"].text();
+        if name == "migrate" || !GROUPS.split(' ').any(|one| one == group) {
+            continue;
+        }
+        let Some(ours) = quorate.get(name).map(tokens) else {
+            lacking.push(name.clone());
+            continue;
+        };
+        let unknown = tokens(docs)
+            .into_iter()
+            .filter(|token| !ours.contains(token));
+        lacking.extend(unknown.map(|token| format!("{name} {token}")));
+    }
+    assert_eq!(lacking, [""; 0]);
+}
+
+#[test]
+fn other_commands_of_redis_and_valkey_are_reported_as_unsupported() {
+    let Some((quorate, servers)) = all_docs() else {
+        return;
+    };
+    let is_stream = |docs: &Fact| docs.map()["group"].text() == "stream";
+    let theirs = servers
+        .iter()
+        .flatten()
+        .filter(|(_, docs)| !is_stream(docs));
+    let lacking = theirs.filter(|(name, _)| !quorate.contains_key(*name));
+    let mut names: Vec<&str> = lacking.map(|(name, _)| name.as_str()).collect();
+    // Modules that the reference servers are built without.
+    names.extend([
+        "JSON.GET",
+        "FT.SEARCH",
+        "FT._LIST",
+        "TS.ADD",
+        "BF.ADD",
+        "TOPK.LIST",
+    ]);
+    names.retain(|name| {
+        let error = request(&name.replace('|', " "), |args| resolve(args).unwrap_err());
+        !error.0.contains("is not supported by quorate")
+    });
+    assert_eq!(names, [""; 0]);
+}
+
+#[test]
+fn command_getkeys_is_that_of_redis() {
+    let Some(mut redis) = Redis::start_pinned("redis-8") else {
+        return;
+    };
+    for line in [
+        "eval x 0",
+        "eval x 1",
+        "eval x 1 a b",
+        "eval x 2 a",
+        "eval x -1",
+        "eval x y",
+        "eval_ro x 0",
+        "evalsha x 0",
+        "evalsha_ro x 0 a",
+        "fcall x 0",
+        "fcall_ro x 0",
+        "zunion 0 a",
+        "zunion 2 a",
+        "zunionstore d 0 a",
+        "zunionstore d 2 a",
+        "zunionstore d 2 a b",
+        "lmpop 5 a left",
+        "spublish a b",
+        "ssubscribe a b",
+        "msetex 2 a b c d ex 1",
+        "msetex 2 a b c",
+        "msetex 3 a b c d",
+        "msetex 0 a b",
+        "delex a",
+        "delex a ifdne b",
+        "digest a",
+        "increx a",
+        "set a b ifeq c",
+        "set a b ifne c get",
+    ] {
+        let line = format!("command getkeysandflags {line}");
+        let reply = request(&line, |args| command(args).unwrap_or_else(Reply::from));
+        let mut ours = Vec::new();
+        encode(&reply, Protocol::Resp2, &mut ours);
+        let [ours, theirs] = [ours, redis.run_line(&line)].map(String::from_utf8);
+        assert_eq!(ours, theirs, "{line}");
     }
 }

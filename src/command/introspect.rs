@@ -1,10 +1,11 @@
-//! `COMMAND`: what the table says, in Redis 7.2's shapes.
+//! `COMMAND`: what the table says, in Redis' shapes.
 //!
 //! Pure functions of the arguments. What Redis says besides is left out: in which of its releases a
 //! command changed, and notes on where keys stand.
 
+use crate::catalog::version;
 use crate::glob;
-use crate::resp::{Args, Error, Reply};
+use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
 use super::help::help;
@@ -20,22 +21,30 @@ use super::tips::tips;
 /// # Errors
 /// Redis' texts.
 pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
+    command_at(args, version::spoken())
+}
+
+/// As [`command`], with the table of a cluster version: every replica must give a script the same reply.
+pub(super) fn command_at(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
+    let all = || public().filter(move |spec| spec.version <= version);
+    let find = |name| by_full_name(name).filter(|spec| spec.version <= version);
+    let info = |spec| info(spec, version);
     let Some(word) = args.at(1) else {
-        return Ok(Reply::Array(public().map(info).collect()));
+        return Ok(Reply::Array(all().map(info).collect()));
     };
     Ok(match word.to_ascii_lowercase().as_slice() {
-        b"count" => Reply::count(public().count()),
-        b"info" if args.len() == 2 => Reply::Array(public().map(info).collect()),
+        b"count" => Reply::count(all().count()),
+        b"info" if args.len() == 2 => Reply::Array(all().map(info).collect()),
         b"info" => Reply::Array(
             args.iter_from(2)
-                .map(|name| by_full_name(name).map_or(Reply::Null, info))
+                .map(|name| find(name).map_or(Reply::Null, info))
                 .collect(),
         ),
-        b"docs" if args.len() == 2 => docs_of(public()),
-        b"docs" => docs_of(args.iter_from(2).filter_map(by_full_name)),
-        b"list" => list(args)?,
-        b"getkeys" => keys(args.skip(2), |key, _| Reply::bulk_owned(key))?,
-        b"getkeysandflags" => keys(args.skip(2), |key, access| {
+        b"docs" if args.len() == 2 => docs_of(all(), version),
+        b"docs" => docs_of(args.iter_from(2).filter_map(find), version),
+        b"list" => list(args, version)?,
+        b"getkeys" => keys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
+        b"getkeysandflags" => keys(args.skip(2), version, |key, access| {
             Reply::Array(vec![Reply::bulk_owned(key), names(access.flags())])
         })?,
         b"help" => help("command"),
@@ -87,19 +96,28 @@ fn names(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
+fn subcommands_at(spec: &Spec, version: u16) -> impl Iterator<Item = &'static Spec> + use<> {
+    let all = spec.subcommands.iter();
+    all.filter(move |spec| spec.version <= version)
+}
+
 /// The ten elements of `COMMAND INFO`.
-fn info(spec: &Spec) -> Reply<'static> {
+fn info(spec: &Spec, version: u16) -> Reply<'static> {
     let (first, last, step) = match spec.keys {
         Keys::Range { first, last, step } => (first, last, step),
         Keys::Counted { first, .. } if first != 0 => (first as i32, first as i32, 1),
         Keys::Custom(_) if spec.name.starts_with("sort") => (1, 1, 1),
         Keys::Custom(_) if spec.name.starts_with("georadius") => (1, 1, 1),
-        Keys::None | Keys::Counted { .. } | Keys::Streams { .. } | Keys::Custom(_) => (0, 0, 0),
+        _ => (0, 0, 0),
     };
     let subcommands = if spec.subcommands.is_empty() {
         Reply::Set(vec![])
     } else {
-        Reply::Array(spec.subcommands.iter().map(info).collect())
+        Reply::Array(
+            subcommands_at(spec, version)
+                .map(|spec| info(spec, version))
+                .collect(),
+        )
     };
     Reply::Array(vec![
         text(spec.name),
@@ -178,9 +196,10 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
         Keys::Counted { at, first } => {
             let destination =
                 (first != 0).then(|| key_spec(first_access, first as i32, range(0, 1, 0)));
-            let counted = key_spec(rest_access, at as i32, counted());
+            let counted = key_spec(rest_access, at as i32, counted(1));
             destination.into_iter().chain([counted]).collect()
         }
+        Keys::CountedPairs => vec![key_spec(first_access, 1, counted(2))],
         Keys::Streams { from } => {
             let ids = range(-1, 1, 2);
             vec![key_spec_behind_word(
@@ -237,11 +256,11 @@ fn range(last: i32, step: i32, limit: i64) -> Reply<'static> {
     pairs([("type", text("range")), ("spec", spec)])
 }
 
-fn counted() -> Reply<'static> {
+fn counted(step: i64) -> Reply<'static> {
     let spec = pairs([
         ("keynumidx", Reply::Int(0)),
         ("firstkey", Reply::Int(1)),
-        ("keystep", Reply::Int(1)),
+        ("keystep", Reply::Int(step)),
     ]);
     pairs([("type", text("keynum")), ("spec", spec)])
 }
@@ -255,15 +274,15 @@ fn pairs<const N: usize>(pairs: [(&'static str, Reply<'static>); N]) -> Reply<'s
     )
 }
 
-fn docs_of(specs: impl Iterator<Item = &'static Spec>) -> Reply<'static> {
+fn docs_of(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Reply<'static> {
     Reply::Map(
         specs
-            .flat_map(|spec| [text(spec.name), docs(spec)])
+            .flat_map(|spec| [text(spec.name), docs(spec, version)])
             .collect(),
     )
 }
 
-fn docs(spec: &'static Spec) -> Reply<'static> {
+fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
     let mut map = vec![
         text("summary"),
         text(spec.summary),
@@ -284,13 +303,13 @@ fn docs(spec: &'static Spec) -> Reply<'static> {
         let flags = Reply::Set(vec![Reply::Simple("syscmd")]);
         map.extend([text("doc_flags"), flags]);
     }
-    let arguments = arguments(spec.name);
+    let arguments = arguments(spec.name, version);
     if !arguments.is_empty() {
         map.extend([text("arguments"), Reply::Array(arguments)]);
     }
     if !spec.subcommands.is_empty() {
         map.push(text("subcommands"));
-        map.push(docs_of(spec.subcommands.iter()));
+        map.push(docs_of(subcommands_at(spec, version), version));
     }
     Reply::Map(map)
 }
@@ -317,7 +336,7 @@ fn group(group: Group) -> &'static str {
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]`.
-fn list(args: Args<'_>) -> Result<Reply<'static>, Error> {
+fn list(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
     let filter: Box<dyn Fn(&Spec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
         5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
@@ -334,7 +353,7 @@ fn list(args: Args<'_>) -> Result<Reply<'static>, Error> {
     Ok(Reply::Array(
         public()
             .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
-            .filter(|spec| filter(spec))
+            .filter(|spec| spec.version <= version && filter(spec))
             .map(|spec| text(spec.name))
             .collect(),
     ))
@@ -343,15 +362,20 @@ fn list(args: Args<'_>) -> Result<Reply<'static>, Error> {
 /// Keys of the command in `args`, each with what is done to it, as `each` shows them.
 fn keys(
     args: Args<'_>,
+    version: u16,
     each: impl Fn(&[u8], Access) -> Reply<'static>,
 ) -> Result<Reply<'static>, Error> {
+    let is_second = version >= version::SECOND;
     let name = args.at(0).unwrap_or_default();
-    let mut spec = super::by_name(name).ok_or(Error::fixed("ERR Invalid command specified"))?;
-    if let (false, Some(word)) = (spec.subcommands.is_empty(), args.at(1)) {
-        let full = [name, b"|", word].concat();
-        spec = by_full_name(&full).ok_or(Error::fixed("ERR Invalid command specified"))?;
-    }
-    if matches!(spec.keys, Keys::None) {
+    let spec = match (super::by_name(name), args.at(1)) {
+        (Some(container), Some(word)) if !container.subcommands.is_empty() => {
+            by_full_name(&[name, b"|", word].concat())
+        }
+        (spec, _) => spec,
+    };
+    let spec = spec.filter(|spec| spec.version <= version);
+    let spec = spec.ok_or(Error::fixed("ERR Invalid command specified"))?;
+    if matches!(spec.keys, Keys::None) || (is_second && !Access::of(spec).0.is_of_keys()) {
         return Err(Error::fixed("ERR The command has no key arguments"));
     }
     if resolve(args).is_err() {
@@ -359,16 +383,31 @@ fn keys(
             "ERR Invalid number of arguments specified for command",
         ));
     }
-    let (first, rest) = Access::of_request(spec, args);
+    let (first, rest) = Access::reported(spec, args, version);
     let mut found = Vec::new();
-    spec.each_key(args, |at| {
-        let access = if found.is_empty() { first } else { rest };
-        found.push(each(args.get(at), access));
-    });
-    if found.is_empty() {
+    if !is_second || has_counted_keys(spec, args) {
+        spec.each_key(args, |at| {
+            let access = if found.is_empty() { first } else { rest };
+            found.push(each(args.get(at), access));
+        });
+    }
+    let may_have_none = is_second && spec.flags.has(Flags::NO_MANDATORY_KEYS);
+    if found.is_empty() && !may_have_none {
         return Err(Error::fixed("ERR Invalid arguments specified for command"));
     }
     Ok(Reply::Array(found))
+}
+
+/// False where a request's count of keys is not positive, or exceeds the keys that follow it.
+fn has_counted_keys(spec: &Spec, args: Args<'_>) -> bool {
+    let (at, step) = match spec.keys {
+        Keys::Counted { at, .. } => (at, 1),
+        Keys::CountedPairs => (1, 2),
+        _ => return true,
+    };
+    let keys = args.len().saturating_sub(at + 1).div_ceil(step);
+    let count = args.at(at).and_then(parse_int);
+    count.is_some_and(|count| (1..=keys as i64).contains(&count))
 }
 
 #[cfg(test)]

@@ -112,6 +112,12 @@ fn keys_of_requests() {
         ("getkeys mset a 1 b 2", "*2 $1 a $1 b "),
         ("getkeys memory usage k", "*1 $1 k "),
         ("getkeys with durability low set k v", "*1 $1 k "),
+        ("getkeys msetex 2 a 1 b 2 ex 1", "*2 $1 a $1 b "),
+        ("getkeys eval x 1 a b", "*1 $1 a "),
+        ("getkeys eval x 0", "*0 "),
+        ("getkeys evalsha_ro x 0 a", "*0 "),
+        ("getkeys eval x 2 a", "*0 "),
+        ("getkeysandflags fcall x 0", "*0 "),
         ("getkeys foo a", "-ERR Invalid command specified "),
         ("getkeys config foo a", "-ERR Invalid command specified "),
         (
@@ -146,4 +152,43 @@ fn keys_of_requests() {
             "{line}"
         );
     }
+}
+
+/// Scripts can call `COMMAND`, so a log of cluster version 1 needs the replies of that version.
+#[test]
+fn version_1_keeps_its_replies() {
+    let at_first = |line: &str| {
+        let reply = request(line, |args| command_at(args, version::FIRST));
+        let mut out = Vec::new();
+        encode(
+            &reply.unwrap_or_else(Reply::from),
+            Protocol::Resp3,
+            &mut out,
+        );
+        String::from_utf8(out).unwrap().replace("\r\n", " ")
+    };
+    for (line, expected) in [
+        ("info msetex", "*1 _ "),
+        ("docs delex", "%0 "),
+        ("list filterby pattern increx", "*0 "),
+        ("getkeys digest a", "-ERR Invalid command specified "),
+        (
+            "getkeys eval x 0",
+            "-ERR Invalid arguments specified for command ",
+        ),
+        ("getkeys eval x 2 a", "*1 $1 a "),
+        ("getkeys spublish a b", "*1 $1 a "),
+        (
+            "getkeysandflags set a b ifeq c",
+            "*1 *2 $1 a ~2 +OW +update ",
+        ),
+    ] {
+        assert_eq!(at_first(&format!("command {line}")), expected, "{line}");
+    }
+    let docs = at_first("command docs set");
+    assert!(docs.contains("IFEQ") && !docs.contains("IFNE"), "{docs}");
+    assert_ne!(
+        at_first("command count"),
+        bytes("command count", Protocol::Resp3)
+    );
 }

@@ -1,20 +1,45 @@
-//! What Redis 7.2 has and quorate does not yet, so that the error says this and not that somebody
-//! mistyped a name.
+//! Commands of Redis 8.8 and Valkey 9.1 that quorate does not have, so that the error says this and
+//! does not suggest a typing mistake.
 
 /// Commands, and subcommands of those in the table, as `COMMAND` names them. What becomes part of the
 /// table leaves this list.
 const MISSING: &str = "\
-    cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports \
-    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget \
-    cluster|meet cluster|replicate cluster|reset cluster|saveconfig \
-    cluster|set-config-epoch cluster|setslot failover migrate \
-    module|load module|loadex module|unload";
+    client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
+    cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
+    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots \
+    cluster|forget cluster|getslotmigrations cluster|meet cluster|migrateslots cluster|migration \
+    cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
+    cluster|slot-stats cluster|syncslots commandlog failover hotkeys migrate \
+    module|load module|loadex module|unload script|show trimslots";
 
-/// The name as Redis has it, in any case, where it is one of those.
-pub(super) fn missing(name: &[u8]) -> Option<&'static str> {
-    MISSING
-        .split(' ')
-        .find(|one| one.as_bytes().eq_ignore_ascii_case(name))
+/// Data types that quorate does not have, each with its commands. A name that ends in a dot is a prefix.
+const FEATURES: &[(&str, &str)] = &[
+    (
+        "arrays",
+        "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
+         armset arnext arop arring arscan arseek arset",
+    ),
+    (
+        "vector sets",
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
+    ),
+    ("JSON", "json."),
+    ("search", "ft. _ft."),
+    ("time series", "ts. timeseries."),
+    ("probabilistic types", "bf. cf. cms. tdigest. topk."),
+];
+
+/// Whether Redis or Valkey has a command of this name, in any case, that quorate lacks: the end of the
+/// error's text if so.
+pub(super) fn missing(name: &[u8]) -> Option<String> {
+    let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
+    if MISSING.split(' ').any(|one| one == name) {
+        return Some(String::new());
+    }
+    let is_meant = |one: &str| one == name || (one.ends_with('.') && name.starts_with(one));
+    let mut features = FEATURES.iter();
+    let (feature, _) = features.find(|(_, names)| names.split(' ').any(is_meant))?;
+    Some(format!(", which has no {feature}"))
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ pub use context::{Context, Rng};
 pub use diagnostics::{LOOK, VALUE_DIGESTS};
 pub use eval::{brings_new, skip_scripts_of};
 pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script};
+pub use expiry::timeout_ms;
 pub use following::{FOLLOW, OVERTAKEN, READ_ONLY, is_following, may_write};
 pub use help::help;
 pub use introspect::command;
@@ -98,6 +99,7 @@ pub use scripting::KEEP;
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
 };
+pub use string::keeps_ttl;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{
     CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, queued_command, run_transaction,

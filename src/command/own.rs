@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use crate::acl::IDS_MAX;
+use crate::catalog::version;
 use crate::lua::Server;
 use crate::resp::{Args, Error, Protocol, Reply};
 use crate::value::{Own, OwnType};
@@ -16,7 +17,6 @@ use crate::value::{Own, OwnType};
 use super::calls::{Allowed, Calls, Inner};
 use super::context::{Context, Rng};
 use super::keys::{RESTORE_IDS, write_restore};
-use super::missing::missing;
 use super::mutation;
 use super::spec::{Flags, Group, Keys, Outcome, Reach, Route, Spec};
 use super::table::{self, FAMILIES};
@@ -26,7 +26,7 @@ const WRITES: u16 = 760;
 const READS: u16 = 761;
 
 /// The first number of a registered command.
-const FIRST: u16 = 800;
+pub(super) const FIRST: u16 = 800;
 
 /// How many there may be: users' rights know no higher numbers.
 const COUNT_MAX: usize = IDS_MAX - FIRST as usize;
@@ -111,10 +111,12 @@ pub fn register(spec: Spec, function: Function) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether quorate or Redis has a command of this name, in lower case.
+/// Whether an application may not give this name, in lower case, to a command. Names that came after
+/// cluster version 1 stay free, so that no application breaks: its command hides the built-in one.
 pub fn is_taken(name: &str) -> bool {
-    let ours = FAMILIES.iter().flat_map(|family| family.iter());
-    ours.map(|spec| spec.name).any(|other| other == name) || missing(name.as_bytes()).is_some()
+    let mut ours = FAMILIES.iter().flat_map(|family| family.iter());
+    ours.any(|spec| spec.name == name && spec.version == version::FIRST)
+        || matches!(name, "failover" | "migrate")
 }
 
 fn by_name(name: &[u8]) -> Option<&'static Registered> {

@@ -20,6 +20,7 @@
 //! Not done here: `PUBLISH`, which changes nothing.
 
 use crate::keyspace::{Change, EntryRef, Event};
+use crate::limits::EXPIRY_MS_MAX;
 use crate::rdb::{FUNCTIONS_VERSION, seal, unseal};
 use crate::resp::{Args, Reply, parse_int};
 use crate::value::{Hash, SortedSet, Stream, ValueRef};
@@ -310,7 +311,7 @@ fn tell_keys(context: &Context<'_>, changes: &[Change], put: &mut Put<'_>) {
             put(db, &[b"DEL", key]);
             continue;
         };
-        let at_ms = entry.expires_at_ms();
+        let at_ms = entry.expires_at_ms().min(EXPIRY_MS_MAX);
         let at = at_ms.to_string();
         let at = at.as_bytes();
         match entry.string() {

@@ -14,7 +14,7 @@ const ECHO_BYTES: usize = 128;
 ///
 /// # Errors
 /// Redis' texts for an unknown command or subcommand, and for a wrong number of arguments; one of our
-/// own for what Redis knows and quorate does not yet.
+/// own for what Redis knows and quorate does not.
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
     let spec = by_name(args.at(0).unwrap_or_default()).ok_or_else(|| unknown(args))?;
@@ -68,10 +68,11 @@ fn short_name(spec: &Spec) -> &'static str {
     spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub)
 }
 
-/// What is said of a name that Redis has and quorate does not yet.
+/// What is said of a name that Redis has and quorate does not.
 fn unsupported(name: &[u8]) -> Option<Error> {
-    let name = missing(name)?.replace('|', " ");
-    let text = format!("ERR the command '{name}' is not supported by quorate yet");
+    let name = echo(name, ECHO_BYTES).to_ascii_lowercase();
+    let (reason, name) = (missing(name.as_bytes())?, name.replace('|', " "));
+    let text = format!("ERR the command '{name}' is not supported by quorate{reason}");
     Some(Error::new(text))
 }
 
@@ -147,11 +148,15 @@ pub(super) mod tests {
             ),
             (
                 "FAILOVER",
-                Err("ERR the command 'failover' is not supported by quorate yet"),
+                Err("ERR the command 'failover' is not supported by quorate"),
             ),
             (
                 "cluster Meet a 1",
-                Err("ERR the command 'cluster meet' is not supported by quorate yet"),
+                Err("ERR the command 'cluster meet' is not supported by quorate"),
+            ),
+            (
+                "JSON.SET k $ 1",
+                Err("ERR the command 'json.set' is not supported by quorate, which has no JSON"),
             ),
             (
                 "foo a b",

@@ -1,7 +1,11 @@
 //! What SSCAN, HSCAN and ZSCAN have in common: cursor and options.
 
+use crate::catalog::version;
 use crate::glob;
 use crate::resp::{Args, Error, Reply, parse_int};
+
+use super::context::Context;
+use super::spec::Group;
 
 /// Members visited in one call unless `COUNT` says otherwise.
 const COUNT: usize = 10;
@@ -10,7 +14,12 @@ const COUNT: usize = 10;
 pub struct Options {
     pattern: Option<glob::Pattern>,
     pub count: usize,
+    /// `NOVALUES` of `HSCAN`, `NOSCORES` of `ZSCAN`.
+    pub names_only: bool,
 }
+
+/// What any other scan answers to `NOVALUES`.
+pub const ONLY_HSCAN: Error = Error::fixed("ERR NOVALUES option can only be used in HSCAN");
 
 /// The cursor, argument 2.
 ///
@@ -24,16 +33,28 @@ pub fn cursor(args: Args<'_>) -> Result<u64, Error> {
 }
 
 impl Options {
-    /// The options from argument 3 on.
+    /// The options from argument 3 on, for a scan of a value of this type.
     ///
     /// # Errors
     /// A syntax error, also for a count below 1; a pattern that is too long.
-    pub fn parse(args: Args<'_>) -> Result<Self, Error> {
+    pub fn parse(context: &Context<'_>, args: Args<'_>, of: Group) -> Result<Self, Error> {
         let mut options = Options {
             pattern: None,
             count: COUNT,
+            names_only: false,
         };
-        for at in (3..args.len()).step_by(2) {
+        let has_flags = context.since(version::SECOND);
+        let mut at = 3;
+        while at < args.len() {
+            let no_values = has_flags && args.is(at, "novalues");
+            if no_values && of != Group::Hash {
+                return Err(ONLY_HSCAN);
+            }
+            if no_values || (has_flags && of == Group::SortedSet && args.is(at, "noscores")) {
+                options.names_only = true;
+                at += 1;
+                continue;
+            }
             let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
             if args.is(at, "count") {
                 let count = parse_int(value).ok_or(Error::NOT_INTEGER)?;
@@ -46,6 +67,7 @@ impl Options {
             } else {
                 return Err(Error::SYNTAX);
             }
+            at += 2;
         }
         Ok(options)
     }

@@ -63,6 +63,8 @@ pub enum Keys {
         at: usize,
         first: usize,
     },
+    /// A count at argument 1, then that many pairs of a key and its value.
+    CountedPairs,
     /// Behind the first `STREAMS`, looked for from argument `from` on: the first half of what follows,
     /// since each key has an id in the other.
     Streams {
@@ -357,6 +359,11 @@ impl Spec {
                     .saturating_add(count.max(0) as usize)
                     .min(args.len());
                 (at + 1..end).for_each(each);
+            }
+            Keys::CountedPairs => {
+                let count = args.at(1).and_then(crate::resp::parse_int).unwrap_or(0);
+                let keys = (2..args.len()).step_by(2);
+                keys.take(count.max(0) as usize).for_each(each);
             }
             Keys::Streams { from } => {
                 let word = (from..args.len()).find(|at| args.is(*at, "streams"));

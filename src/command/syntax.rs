@@ -12,12 +12,15 @@
 //! | `range=(start end)`, `order=(ASC \| DESC)` | is all of these, or one of them |
 //! | `[..]`, `..+...`, `.....` | may be left out; may be repeated with its word; may be repeated |
 //!
+//! `syntax_v1.txt` has the lines that were different at cluster version 1, where scripts could read them.
+//!
 //! Not shown: with which release of Redis an argument came. A client leaves out what is newer than
 //! the server, and nothing here is.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::catalog::version;
 use crate::resp::Reply;
 
 static LINES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
@@ -26,8 +29,14 @@ static LINES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
 });
 
 /// The arguments of the command with this full name, as a list of maps in Redis' shape.
-pub(super) fn arguments(name: &str) -> Vec<Reply<'static>> {
-    read(name).iter().map(Argument::describe).collect()
+pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
+    let lines = include_str!("syntax_v1.txt").lines();
+    let mut earlier = lines.filter(|_| version < version::SECOND);
+    let arguments = match earlier.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')) {
+        Some(rest) => Reader { rest, keys: 0 }.list().0,
+        None => read(name),
+    };
+    arguments.iter().map(Argument::describe).collect()
 }
 
 /// The same as text, with a space before each: ` <username> [<rule> [<rule> ...]]`.
@@ -260,6 +269,8 @@ mod tests {
         let all = public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         // The table wants a filter where the description, as Redis', has each of them optional.
         let all = all.filter(|spec| spec.subcommands.is_empty() && spec.name != "client|kill");
+        // Only a polygon, which is longer, goes without a centre.
+        let all = all.filter(|spec| !spec.name.starts_with("geosearch"));
         for spec in all {
             let taken = read(spec.name);
             let taken: Vec<(usize, bool)> = taken.iter().map(words).collect();

@@ -133,7 +133,7 @@ const TIPS: &[(&str, &[&str])] = &[
     ),
     (
         "request_policy:multi_shard",
-        &["del", "exists", "mget", "mset", "touch", "unlink"],
+        &["del", "exists", "mget", "mset", "msetex", "touch", "unlink"],
     ),
     ("request_policy:special", &["scan"]),
     ("response_policy:agg_logical_and", &["script|exists"]),
@@ -169,6 +169,7 @@ const TIPS: &[(&str, &[&str])] = &[
             "function|restore",
             "memory|purge",
             "mset",
+            "msetex",
             "ping",
             "script|flush",
             "script|load",

@@ -28,6 +28,7 @@ pub(super) struct Followed {
 struct State {
     leads: bool,
     source: Option<Arc<Source>>,
+    cluster_version: u16,
     config: Config,
     report: FollowReport,
     has_ended: bool,
@@ -40,8 +41,9 @@ impl Followed {
     }
 
     /// Raft core: whether this node leads, and what the catalog says.
-    pub fn tell(&self, leads: bool, source: Option<&Source>) {
+    pub fn tell(&self, leads: bool, source: Option<&Source>, cluster_version: u16) {
         let mut state = self.lock();
+        state.cluster_version = cluster_version;
         if state.leads != leads || state.source.as_deref() != source {
             state.leads = leads;
             state.source = source.cloned().map(Arc::new);
@@ -108,6 +110,10 @@ impl Cluster for Following {
         let state = self.followed.lock();
         let is_same = |now: &Arc<Source>| now.number == source.number && now.is_followed();
         state.leads && !state.has_ended && state.source.as_ref().is_some_and(is_same)
+    }
+
+    fn version(&self) -> u16 {
+        self.followed.lock().cluster_version
     }
 
     fn way_in(&self, source: &Source) -> Result<Place, String> {

@@ -334,7 +334,10 @@ impl Seats {
         self.users.clone_from(engine.users());
         if let Some(published) = &self.published {
             published.publish(self.leads, engine.cluster_view(), engine.users());
-            published.followed.tell(self.leads, engine.source());
+            let version = engine.cluster_version();
+            published
+                .followed
+                .tell(self.leads, engine.source(), version);
             if self.open
                 && let Some(asked) = published.backups.tell(self.leads)
             {

@@ -22,7 +22,7 @@ mod session;
 mod stream;
 mod translate;
 
-pub use translate::{absolute, append};
+pub use translate::{absolute, append, expiry_option};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,9 @@ pub trait Cluster {
 
     /// Whether that has not changed.
     fn still_follows(&self, source: &Source) -> bool;
+
+    /// The cluster version.
+    fn version(&self) -> u16;
 
     /// How to get into the source.
     ///

@@ -10,7 +10,7 @@ use crate::limits::{DATABASES, RDB_PART_BYTES, TRANSACTION_BYTES_MAX};
 use crate::remote::{Remote, encode};
 use crate::resp::{Decoded, Decoder, parse_int};
 
-use super::translate::{absolute, command};
+use super::translate::{absolute, command_at};
 use super::{Batch, Cluster};
 
 /// How often the source is told how far the cluster is, as Redis' replicas do.
@@ -146,7 +146,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
                     .as_ref()
                     .map(|words| words.iter().map(Vec::as_slice).collect());
                 let words = translated.as_deref().unwrap_or(words);
-                match command(words, self.next.db) {
+                match command_at(words, self.next.db, || self.cluster.version()) {
                     Ok(bytes) => self.batch.push(bytes),
                     Err(why) => self.leave_out(why),
                 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::catalog::version;
 use crate::command::{Flags, Route, Spec, mutation, table};
 use crate::resp::parse_int;
 use crate::value::{Value, ValueRef};
@@ -34,11 +35,21 @@ pub fn find(words: &[&[u8]]) -> Option<&'static Spec> {
         .copied()
 }
 
-/// A command as the log has it.
+/// As [`command_at`], for a command that every cluster version has.
+pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
+    command_at(words, db, || version::FIRST)
+}
+
+/// A command as the log has it. `cluster_version` is asked only for commands that came after the first.
 ///
 /// # Errors
 /// It is not known here, is none on keys, or is none that another server may send: it has the keys, not the cluster.
-pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
+/// Or the cluster version does not have it yet, so that some node could not apply it.
+pub fn command_at(
+    words: &[&[u8]],
+    db: u8,
+    cluster_version: impl FnOnce() -> u16,
+) -> Result<Vec<u8>, String> {
     let shown = || String::from_utf8_lossy(words.first().unwrap_or(&&b""[..])).into_owned();
     let is_on_keys = |spec: &&Spec| {
         spec.route != Route::Session
@@ -47,9 +58,38 @@ pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
     };
     let spec = find(words).filter(|spec| is_on_keys(spec) && spec.accepts(words.len()));
     let spec = spec.ok_or_else(|| format!("the command '{}' is not known here", shown()))?;
+    if spec.version > version::FIRST && spec.version > cluster_version() {
+        return Err(format!(
+            "the command '{}' needs cluster version {}: upgrade every node",
+            spec.name, spec.version
+        ));
+    }
     let mut bytes = Vec::new();
     mutation::write_slices(&mut bytes, spec.id, mutation::MANY, db, &words[1..]);
     Ok(bytes)
+}
+
+/// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Keys and values may be these words too.
+pub fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
+    let is = |at: usize, names: &[&str]| {
+        let word = words.get(at).map_or(&[][..], AsRef::as_ref);
+        names
+            .iter()
+            .any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let mut at = match () {
+        () if is(0, &["set"]) => 3,
+        () if is(0, &["getex", "increx"]) => 2,
+        () if is(0, &["msetex"]) => {
+            let pairs = usize::try_from(parse_int(words.get(1)?.as_ref())?).ok()?;
+            pairs.checked_add(1)?.checked_mul(2)?
+        }
+        () => return None,
+    };
+    while at < words.len() && !is(at, &["ex", "px", "exat", "pxat"]) {
+        at += 1 + usize::from(is(at, &["ifeq", "ifne", "ifdeq", "ifdne"]));
+    }
+    (at < words.len()).then_some(at)
 }
 
 /// The same command with times that are none from now on, as servers before Redis 7 still send them.
@@ -74,9 +114,7 @@ pub fn absolute(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
         let [key, value] = [1, 3].map(|at| words.get(at).map(|word| word.to_vec()));
         return Some(vec![b"SET".to_vec(), key?, value?, b"PXAT".to_vec(), at_ms]);
     }
-    if is(0, "set") || is(0, "getex") {
-        let from = if is(0, "set") { 3 } else { 2 };
-        let found = (from..words.len()).find(|at| is(*at, "ex") || is(*at, "px"))?;
+    if let Some(found) = expiry_option(words).filter(|at| is(*at, "ex") || is(*at, "px")) {
         owned[found + 1] = at_ms(found + 1, if is(found, "ex") { 1000 } else { 1 })?;
         owned[found] = b"PXAT".to_vec();
         return Some(owned);
@@ -177,6 +215,11 @@ mod tests {
             ("SET k v NX EX 2", "SET k v NX PXAT 1002000"),
             // A value that looks like an option.
             ("SET k px", ""),
+            ("SET k v IFNE ex PX 5", "SET k v IFNE ex PXAT 1000005"),
+            ("MSETEX 2 a ex px 1 EX 2", "MSETEX 2 a ex px 1 PXAT 1002000"),
+            ("MSETEX 9223372036854775807 a b EX 2", ""),
+            ("INCREX k EX 2 ENX", "INCREX k PXAT 1002000 ENX"),
+            ("EXPIRE k 9223372036854775807", ""),
             ("SET k v PXAT 7", ""),
             ("RESTORE k 10 payload", "RESTORE k 1000010 payload ABSTTL"),
             ("RESTORE k 10 payload ABSTTL", ""),
@@ -185,6 +228,14 @@ mod tests {
         ] {
             assert_eq!(translated(line), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn a_command_is_not_logged_before_its_cluster_version() {
+        let words: [&[u8]; 4] = [b"MSETEX", b"1", b"k", b"v"];
+        let refused = command_at(&words, 0, || version::FIRST).unwrap_err();
+        assert!(refused.contains("needs cluster version 2"), "{refused}");
+        assert!(command_at(&words, 0, || version::SECOND).is_ok());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use crate::limits::EXPIRE_AGAIN_MS;
 use crate::slot::slot_of;
-use crate::value::{Hash, Text};
+use crate::value::{Hash, Kind, Text};
 
 use super::access::{Accesses, Recording};
 use super::capture::Capture;
@@ -24,6 +24,10 @@ pub struct Database {
     volatile: usize,
     /// Bytes that the allocator gave for entries and what they lead to.
     pub(super) heap_bytes: usize,
+    /// Hashes with at least one field that expires.
+    pub(super) volatile_hashes: usize,
+    /// Fields of hashes that were removed at their expiry.
+    expired_fields: Cell<u64>,
     expiry: Expiry,
     pub(super) accesses: Accesses,
     pub(super) tombstones: Tombstones,
@@ -42,6 +46,8 @@ impl Database {
             seed,
             table: Table::new(seed),
             volatile: 0,
+            volatile_hashes: 0,
+            expired_fields: Cell::new(0),
             heap_bytes: 0,
             expiry: Expiry::default(),
             accesses: Accesses::default(),
@@ -56,6 +62,7 @@ impl Database {
         let mut next = Database {
             hits: self.hits.clone(),
             misses: self.misses.clone(),
+            expired_fields: self.expired_fields.clone(),
             ..Database::new(self.seed)
         };
         next.record_accesses(self.accesses.recording());
@@ -74,6 +81,20 @@ impl Database {
     /// Keys with an expiry.
     pub fn volatile(&self) -> usize {
         self.volatile
+    }
+
+    /// Hashes with at least one field that expires.
+    pub fn volatile_hashes(&self) -> usize {
+        self.volatile_hashes
+    }
+
+    /// Fields of hashes that were removed at their expiry.
+    pub fn expired_fields(&self) -> u64 {
+        self.expired_fields.get()
+    }
+
+    pub fn count_expired_fields(&self, count: usize) {
+        self.expired_fields.update(|before| before + count as u64);
     }
 
     /// The table, for scans and walks. Entries may be past their expiry.
@@ -146,10 +167,11 @@ impl Database {
         (self.hits.get(), self.misses.get())
     }
 
-    /// Counts look-ups from nothing again (`CONFIG RESETSTAT`).
+    /// Counts look-ups and expired fields from nothing again (`CONFIG RESETSTAT`).
     pub fn reset_lookups(&self) {
         self.hits.set(0);
         self.misses.set(0);
+        self.expired_fields.set(0);
     }
 
     /// Bytes that the data take: table, entries with all that they lead to, and due times. O(1).
@@ -202,6 +224,7 @@ impl Database {
         let fields = entry.structure_mut::<Hash>();
         let look_ms = fields.and_then(|fields| fields.note_expiry(false));
         if let Some(at_ms) = look_ms {
+            self.volatile_hashes += 1;
             self.expiry.push(Due { hash, at_ms });
         }
         if let Some(capture) = &mut self.capture {
@@ -223,6 +246,7 @@ impl Database {
         }
         self.heap_bytes -= entry.look().bytes();
         self.volatile -= usize::from(entry.look().expires_at_ms() != 0);
+        self.volatile_hashes -= usize::from(is_volatile_hash(entry.look()));
         Some(entry)
     }
 
@@ -255,6 +279,7 @@ impl Database {
         self.tombstones.clear(version);
         self.changes.lose();
         self.volatile = 0;
+        self.volatile_hashes = 0;
         self.heap_bytes = 0;
         self.expiry = Expiry::default();
         let table = std::mem::replace(&mut self.table, Table::new(self.seed));
@@ -405,6 +430,12 @@ impl Database {
             self.tombstones.merge(slot, version);
         }
     }
+}
+
+/// Whether it is a hash with a field that expires.
+#[inline]
+pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
+    entry.read::<Hash>().is_some_and(Kind::has_volatile_fields)
 }
 
 /// Asks for the memory of the entries that items speak of.

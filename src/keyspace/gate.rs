@@ -12,7 +12,7 @@ use crate::value::{Kind, Structure, Text, Value};
 use super::access::Accesses;
 use super::capture::Capture;
 use super::changes::Changes;
-use super::database::Database;
+use super::database::{Database, is_volatile_hash};
 use super::entry::{Entry, growth};
 use super::outlet::{Event, Outlet};
 use super::table::{Hash64, Position, Slot};
@@ -41,6 +41,7 @@ pub struct EntryMut<'g> {
     accesses: &'g mut Accesses,
     changes: &'g mut Changes,
     heap_bytes: &'g mut usize,
+    volatile_hashes: &'g mut usize,
     outlet: &'g mut Outlet,
     db: u8,
 }
@@ -50,6 +51,8 @@ pub struct ValueMut<'g, K: Kind> {
     value: &'g mut K,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
+    was_volatile: bool,
+    volatile_hashes: &'g mut usize,
 }
 
 /// A string being changed, accounted for as [`ValueMut`].
@@ -110,6 +113,7 @@ impl<'g> Gate<'g> {
             accesses: &mut database.accesses,
             changes: &mut database.changes,
             heap_bytes: &mut database.heap_bytes,
+            volatile_hashes: &mut database.volatile_hashes,
             outlet: self.outlet,
             db: self.db,
         })
@@ -146,7 +150,7 @@ impl<'g> Gate<'g> {
     ) -> Option<ValueMut<'g, K>> {
         match self.entry_or(key, || create().into_value())? {
             (entry, false) => entry.change(),
-            (entry, true) => ValueMut::new(entry.entry, entry.heap_bytes),
+            (entry, true) => ValueMut::new(entry),
         }
     }
 
@@ -169,7 +173,10 @@ impl<'g> Gate<'g> {
         };
         let before_ms = entry.look().expires_at_ms();
         let may_await = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
+        let was_volatile_hash = is_volatile_hash(entry.look());
         let grown = entry.change(|entry| entry.set(value, expires_at_ms));
+        self.database.volatile_hashes += usize::from(may_await);
+        self.database.volatile_hashes -= usize::from(was_volatile_hash);
         let fell_due = before_ms != 0 && before_ms <= self.now_ms;
         self.outlet.note_overwritten(self.db, key, fell_due);
         if expires_at_ms != 0 {
@@ -187,13 +194,18 @@ impl<'g> Gate<'g> {
     #[inline]
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
         let hash = self.database.table.hash(key);
+        let has_volatile_hashes = self.database.volatile_hashes != 0;
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.open(hash, key, version, now_ms) else {
             let marks = self.database.marks(0, version, now_ms);
             return self.create(hash, Entry::of_string(key, bytes, marks));
         };
         let before_ms = entry.look().expires_at_ms();
+        let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.look());
         let grown = entry.change(|entry| entry.set_string(bytes));
+        if was_volatile_hash {
+            self.database.volatile_hashes -= 1;
+        }
         let fell_due = before_ms != 0 && before_ms <= self.now_ms;
         self.outlet.note_overwritten(self.db, key, fell_due);
         self.database.note_growth(grown);
@@ -312,7 +324,7 @@ impl<'g> EntryMut<'g> {
     pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
         self.mark();
-        ValueMut::new(self.entry, self.heap_bytes)
+        ValueMut::new(self)
     }
 
     /// As [`EntryMut::change`], of a string.
@@ -340,12 +352,14 @@ impl<'g> EntryMut<'g> {
 
 impl<'g, K: Structure> ValueMut<'g, K> {
     #[inline]
-    fn new(entry: Slot<'g>, heap_bytes: &'g mut usize) -> Option<Self> {
-        let value = entry.into_structure::<K>()?;
+    fn new(entry: EntryMut<'g>) -> Option<Self> {
+        let value = entry.entry.into_structure::<K>()?;
         Some(ValueMut {
             bytes_before: value.heap_bytes(),
+            was_volatile: value.has_volatile_fields(),
             value,
-            heap_bytes,
+            heap_bytes: entry.heap_bytes,
+            volatile_hashes: entry.volatile_hashes,
         })
     }
 }
@@ -404,5 +418,10 @@ impl<K: Kind> Drop for ValueMut<'_, K> {
     fn drop(&mut self) {
         let grown = growth(self.bytes_before, self.value.heap_bytes());
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        match (self.was_volatile, self.value.has_volatile_fields()) {
+            (false, true) => *self.volatile_hashes += 1,
+            (true, false) => *self.volatile_hashes -= 1,
+            _ => {}
+        }
     }
 }

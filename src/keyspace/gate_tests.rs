@@ -50,6 +50,9 @@ impl Keyspace {
         for database in self.databases() {
             let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
             assert_eq!(database.entry_bytes(), counted);
+            let entries = database.table().iter();
+            let volatile = entries.filter(|entry| super::database::is_volatile_hash(*entry));
+            assert_eq!(database.volatile_hashes(), volatile.count());
         }
     }
 }

@@ -72,6 +72,9 @@ pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// here and answers until it is out of memory.
 pub const DRAWS_MAX: u64 = 4 * 1024 * 1024;
 
+/// The latest expiry, in Unix ms: replies and RDB files have signed 64 bits for it.
+pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
+
 /// Most cores (executors, shards) of one node. Shard ids fit a byte with room for markers.
 pub const CORES_MAX: usize = 128;
 

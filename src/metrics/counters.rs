@@ -34,6 +34,8 @@ pub struct Counters {
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub keys_expired: u64,
+    /// Fields of hashes that were removed at their expiry.
+    pub fields_expired: u64,
     /// Keys that made room.
     pub keys_evicted: u64,
     pub errors_replied: u64,
@@ -68,6 +70,7 @@ impl Counters {
             keyspace_hits,
             keyspace_misses,
             keys_expired,
+            fields_expired,
             keys_evicted,
             errors_replied,
             refused_logins,
@@ -92,6 +95,7 @@ impl Counters {
         self.keyspace_hits += keyspace_hits;
         self.keyspace_misses += keyspace_misses;
         self.keys_expired += keys_expired;
+        self.fields_expired += fields_expired;
         self.keys_evicted += keys_evicted;
         self.errors_replied += errors_replied;
         self.refused_logins += refused_logins;

@@ -24,6 +24,7 @@ fn snapshot() -> Snapshot {
             keys: 3,
             expires: 1,
             ttl_ms_mean: 500,
+            volatile_hashes: 2,
         },
         KeyspaceInfo::default(),
     ];
@@ -119,7 +120,7 @@ fn values() {
         "latency_percentiles_usec_get:p50=2.500,p99=2.500,p99.9=2.500",
         "write_sync_usec:p50=90.000,p99=90.000,p99.9=90.000",
         "write_apply_usec:p50=0.000,p99=0.000,p99.9=0.000",
-        "db0:keys=3,expires=1,avg_ttl=500",
+        "db0:keys=3,expires=1,avg_ttl=500,subexpiry=2",
         "role:master",
         "raft_voters:1,2,3",
         "rdb_current_bgsave_time_sec:-1",

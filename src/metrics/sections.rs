@@ -57,6 +57,8 @@ pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
         .add("client_recent_max_output_buffer", clients.output_bytes_max)
         .add("blocked_clients", clients.blocked)
         .add("pubsub_clients", clients.listening)
+        .add("watching_clients", clients.watching)
+        .add("total_watched_keys", clients.watched_keys)
         .add("tracking_clients", clients.tracking)
         .add("clients_in_timeout_table", clients.timeouts)
         .add("total_blocking_keys", clients.keys_awaited)
@@ -118,6 +120,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
         .add("number_of_libraries", memory.libraries)
         .none(&[
             "mem_clients_slaves",
+            "mem_overhead_db_hashtable_rehashing",
             "mem_not_counted_for_evict",
             "active_defrag_running",
             "used_memory_lua",
@@ -228,6 +231,7 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
             counters.connections_overfed,
         )
         .add("evicted_clients", counters.connections_evicted)
+        .add("expired_subkeys", counters.fields_expired)
         .add("expired_keys", counters.keys_expired)
         .add("evicted_keys", counters.keys_evicted)
         .add("keyspace_hits", counters.keyspace_hits)
@@ -352,8 +356,8 @@ pub(super) fn keyspace(snapshot: &Snapshot, lines: &mut Lines) {
         lines.add(
             &format!("db{}", database.database),
             format_args!(
-                "keys={},expires={},avg_ttl={}",
-                database.keys, database.expires, database.ttl_ms_mean
+                "keys={},expires={},avg_ttl={},subexpiry={}",
+                database.keys, database.expires, database.ttl_ms_mean, database.volatile_hashes
             ),
         );
     }

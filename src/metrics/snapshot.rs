@@ -81,6 +81,9 @@ pub struct ClientsInfo {
     /// Keys that clients wait for, and clients that wait with a timeout.
     pub keys_awaited: usize,
     pub timeouts: usize,
+    /// Clients that `WATCH`, and the distinct keys that they watch.
+    pub watching: usize,
+    pub watched_keys: usize,
     /// Those that listen to channels.
     pub listening: usize,
     /// Those that are told which keys change.
@@ -188,4 +191,6 @@ pub struct KeyspaceInfo {
     pub expires: u64,
     /// Average time to live of those that expire; 0 when it is not known.
     pub ttl_ms_mean: u64,
+    /// Hashes with at least one field that expires.
+    pub volatile_hashes: u64,
 }

@@ -159,7 +159,10 @@ fn write_hash(hash: &Hash, out: &mut Out<'_>) {
     for (field, value) in hash.iter() {
         if let Some(least_ms) = least_ms {
             let at_ms = hash.expiry_ms(field);
-            put_length(at_ms.map_or(0, |at_ms| at_ms - least_ms + 1), out);
+            put_length(
+                at_ms.map_or(0, |at_ms| (at_ms - least_ms).saturating_add(1)),
+                out,
+            );
         }
         out.string(field);
         out.string(value);

@@ -2,6 +2,7 @@
 
 use crc::{Digest, Table};
 
+use crate::limits::EXPIRY_MS_MAX;
 use crate::value::ValueRef;
 
 use super::lzf::Packer;
@@ -74,7 +75,7 @@ impl FileWriter {
         }
         if expires_at_ms != 0 {
             out.push(252);
-            out.extend_from_slice(&expires_at_ms.to_le_bytes());
+            out.extend_from_slice(&expires_at_ms.min(EXPIRY_MS_MAX).to_le_bytes());
         }
         out.push(kind_of(value, self.form));
         put_string(key, out);

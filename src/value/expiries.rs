@@ -38,6 +38,10 @@ impl Expiries {
         self.order.first().map(|first| first.0)
     }
 
+    pub fn last_ms(&self) -> Option<u64> {
+        self.order.last().map(|(at_ms, _)| *at_ms)
+    }
+
     /// Gives a field a time, or takes it away. Answers the one before. O(log n).
     pub fn set(&mut self, field: &[u8], at_ms: Option<u64>) -> Option<u64> {
         let before = self.times.remove_entry(field);

@@ -22,7 +22,14 @@ const EXPONENT_MIN: i32 = -16508;
 const DECIMALS: usize = 17;
 
 impl Extended {
-    const ZERO: Extended = Extended {
+    /// The largest finite number.
+    pub const MAX: Extended = Extended {
+        mantissa: u64::MAX,
+        exponent: EXPONENT_MAX,
+        ..Extended::ZERO
+    };
+
+    pub const ZERO: Extended = Extended {
         negative: false,
         mantissa: 0,
         exponent: 0,
@@ -110,6 +117,19 @@ impl Extended {
 
     pub fn is_finite(self) -> bool {
         !self.infinite
+    }
+
+    pub fn negated(self) -> Extended {
+        Extended {
+            negative: !self.negative,
+            ..self
+        }
+    }
+
+    /// Whether it is less than `other`. The two zeros are equal.
+    pub fn is_below(self, other: Extended) -> bool {
+        let difference = self.plus(other.negated());
+        difference.is_some_and(|one| one.negative && (one.infinite || one.mantissa != 0))
     }
 
     /// The sum, rounded to even; infinite on overflow. `None` where it would be no number.

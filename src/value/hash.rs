@@ -182,6 +182,11 @@ impl Hash {
         self.expiries()?.next_ms()
     }
 
+    /// When the last field that expires does, in Unix ms. O(log n).
+    pub fn last_expiry_ms(&self) -> Option<u64> {
+        self.expiries()?.last_ms()
+    }
+
     /// When a field expires; `None`: never, or it is not there. O(log n).
     pub fn expiry_ms(&self, field: &[u8]) -> Option<u64> {
         self.expiries()?.get(field)
@@ -379,6 +384,11 @@ impl Drop for Large {
 }
 
 impl Kind for Hash {
+    #[inline]
+    fn has_volatile_fields(&self) -> bool {
+        self.next_expiry_ms().is_some()
+    }
+
     fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.settle(is_sparse);
     }

@@ -116,6 +116,12 @@ pub trait Kind: Sized {
     /// Bytes that it takes beyond its place in the table, estimated. O(1).
     fn heap_bytes(&self) -> usize;
 
+    /// Whether a part of it has an expiry of its own. O(log n).
+    #[inline]
+    fn has_volatile_fields(&self) -> bool {
+        false
+    }
+
     /// Moves to another place in memory where its own `is_sparse`. What is large stays.
     fn settle(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }

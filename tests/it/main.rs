@@ -27,6 +27,7 @@ mod flow;
 #[path = "../history/mod.rs"]
 mod history;
 mod http;
+mod later_releases;
 mod lifecycle;
 mod local;
 mod memory;
@@ -44,6 +45,7 @@ mod secured;
 mod service;
 mod settings;
 mod sort;
+mod time_limits;
 mod tracking;
 mod transactions;
 mod typed;

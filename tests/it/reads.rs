@@ -143,7 +143,7 @@ fn the_slow_log_misses_nothing() {
 fn what_redis_has_and_quorate_not_yet_is_no_typing_mistake() {
     let server = Server::start(1, &[]);
     let mut wire = server.wire();
-    let missing = error("ERR the command 'failover' is not supported by quorate yet");
+    let missing = error("ERR the command 'failover' is not supported by quorate");
     assert_eq!(wire.run("FAILOVER"), missing);
     wire.run("MULTI");
     wire.run("SET a 1");

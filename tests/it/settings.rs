@@ -105,7 +105,7 @@ fn info_has_redis_sections_and_fields() {
         assert_eq!(field("process_id"), server.pid().to_string());
         assert_eq!(field("role"), "master");
         assert_eq!(field("connected_clients"), "1");
-        assert_eq!(field("db0"), "keys=100,expires=0,avg_ttl=0");
+        assert_eq!(field("db0"), "keys=100,expires=0,avg_ttl=0,subexpiry=0");
         assert!(field("used_memory").parse::<u64>().unwrap() > 0);
         for name in [
             "redis_version",

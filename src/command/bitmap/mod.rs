@@ -4,6 +4,7 @@
 //! - A string reads as if zeros followed it for ever; writing beyond its end makes it longer.
 //! - A write that neither changes a bit nor the length changes no version.
 
+mod bitop;
 mod bits;
 mod field;
 mod specs;
@@ -12,9 +13,10 @@ pub(super) use specs::SPECS;
 
 use std::borrow::Cow;
 
+use crate::catalog::version;
 use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{StringRef, Text, Value};
+use crate::value::StringRef;
 
 use super::context::Context;
 use super::spec::Outcome;
@@ -122,7 +124,7 @@ impl Range {
 }
 
 fn bitcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    if args.len() == 3 {
+    if args.len() == 3 && !context.since(version::SECOND) {
         return Err(Error::SYNTAX);
     }
     let range = Range::parse(args, 2)?;
@@ -158,47 +160,4 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         None if !bit && given.last.is_none() && !range.is_empty() => range.end as i64,
         None => -1,
     }))
-}
-
-fn bitop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let combine: fn(u8, u8) -> u8 = match args.get(1).to_ascii_lowercase().as_slice() {
-        b"and" => |a, b| a & b,
-        b"or" => |a, b| a | b,
-        b"xor" => |a, b| a ^ b,
-        b"not" if args.len() == 4 => |a, _| !a,
-        b"not" => {
-            return Err(Error::fixed(
-                "ERR BITOP NOT must be called with a single source key.",
-            ));
-        }
-        _ => return Err(Error::SYNTAX),
-    };
-    let sources = args
-        .iter_from(3)
-        .map(|key| context.read_string(key).map(bytes_of))
-        .collect::<Result<Vec<_>, _>>()?;
-    let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
-    let mut result = sources[0].to_vec();
-    result.resize(length, 0);
-    // One source of another operation is copied as it is.
-    if args.is(1, "not") {
-        result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
-    } else if context.is_legacy && sources.len() == 1 && args.is(1, "xor") {
-        result.fill(0);
-    }
-    for source in &sources[1..] {
-        let (common, beyond) = result.split_at_mut(source.len());
-        for (byte, other) in common.iter_mut().zip(source.iter()) {
-            *byte = combine(*byte, *other);
-        }
-        beyond.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
-    }
-    if result.is_empty() {
-        context.remove(args.get(2));
-    } else {
-        let mut text = Text::key(b"");
-        *text.make_mut() = result;
-        context.set(args.get(2), Value::String(text), 0);
-    }
-    Ok(Reply::count(length))
 }

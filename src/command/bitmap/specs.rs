@@ -47,7 +47,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(353, "bitpos", -3, READ)
     },
     Spec {
-        handler: Some(bitop),
+        handler: Some(bitop::bitop),
         keys: keys(2, -1),
         since: "2.6.0",
         complexity: "O(N)",

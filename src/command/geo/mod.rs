@@ -13,6 +13,7 @@ mod area;
 mod distance;
 mod grid;
 mod place;
+mod polygon;
 mod request;
 mod search;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::area::Shape;
 use super::distance;
 use super::grid::Point;
 use super::place::point;
+use super::polygon::Polygon;
 
 /// Which command it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,10 +32,11 @@ pub enum Order {
 
 #[derive(Debug, Default)]
 pub struct Request<'a> {
-    /// `None`, and so is `shape`, only where the key is absent and it does not matter.
+    /// `None`, and so is `shape`, for a polygon, or where the key is absent and it does not matter.
     pub centre: Option<Point>,
     /// In metres.
     pub shape: Option<Shape>,
+    pub polygon: Option<Polygon>,
     /// Metres of the unit in which distances are told.
     pub unit: f64,
     pub order: Option<Order>,
@@ -51,6 +53,8 @@ pub struct Request<'a> {
     pub store_distance: bool,
     /// Whether the centre was given as a member.
     by_member: bool,
+    /// Whether the cluster version has `BYPOLYGON`.
+    knows_polygons: bool,
 }
 
 impl Form {
@@ -71,9 +75,15 @@ impl<'a> Request<'a> {
     ///
     /// # Errors
     /// As Redis, and in its order.
-    pub fn parse(form: Form, set: Option<&SortedSet>, args: Args<'a>) -> Result<Self, Error> {
+    pub fn parse(
+        form: Form,
+        set: Option<&SortedSet>,
+        args: Args<'a>,
+        knows_polygons: bool,
+    ) -> Result<Self, Error> {
         let mut request = Request {
             unit: 1.0,
+            knows_polygons,
             ..Request::default()
         };
         let mut at = match form {
@@ -111,7 +121,9 @@ impl<'a> Request<'a> {
         at: usize,
     ) -> Result<usize, Error> {
         let behind = args.len() - at - 1;
-        let is_search = form.is_search();
+        // A polygon takes the place of both the centre and the shape.
+        let is_search = form.is_search() && self.polygon.is_none();
+        let has_area = self.centre.is_some() || self.by_member || self.shape.is_some();
         let is_box = matches!(self.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.shape, Some(Shape::Circle { .. }));
         let has_place = self.centre.is_some() && !self.by_member;
@@ -150,6 +162,10 @@ impl<'a> Request<'a> {
             b"bybox" if is_search && behind >= 3 && !is_circle => {
                 self.rectangle(args, at + 1)?;
                 return Ok(3);
+            }
+            b"bypolygon" if form.is_search() && self.knows_polygons && behind >= 2 && !has_area => {
+                let polygon = self.polygon.insert(Polygon::parse(args, at + 1)?);
+                return Ok(polygon.argument_count());
             }
             _ => return Err(Error::SYNTAX),
         }
@@ -196,13 +212,14 @@ impl<'a> Request<'a> {
             )));
         }
         let name = || args.get(0).escape_ascii();
-        if form.is_search() && self.centre.is_none() && !self.by_member {
+        let needs_area = form.is_search() && self.polygon.is_none();
+        if needs_area && self.centre.is_none() && !self.by_member {
             return Err(Error::new(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}",
                 name()
             )));
         }
-        if form.is_search() && self.shape.is_none() {
+        if needs_area && self.shape.is_none() {
             return Err(Error::new(format!(
                 "ERR exactly one of BYRADIUS and BYBOX can be specified for {}",
                 name()

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Reply};
@@ -9,7 +10,7 @@ use crate::value::{Kind, SortedSet};
 
 use super::area::Area;
 use super::distance::{self, Origin};
-use super::grid::{Point, SCORES_END};
+use super::grid::{Cell, Point, SCORES_END};
 use super::place;
 use super::request::{Form, Order, Request};
 
@@ -52,7 +53,8 @@ pub(super) fn geosearchstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -
 fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outcome<'k> {
     let source = args.get(if form == Form::SearchStore { 2 } else { 1 });
     let (resp3, limits) = (context.resp3, context.catalog.encodings());
-    let request = Request::parse(form, context.read::<SortedSet>(source)?, args)?;
+    let set = context.read::<SortedSet>(source)?;
+    let request = Request::parse(form, set, args, context.since(version::SECOND))?;
     let Some(destination) = request.store else {
         let found = find(context.peek::<SortedSet>(source)?, &request);
         let replies = found.into_iter().map(|one| show(one, &request, resp3));
@@ -73,14 +75,27 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outco
 
 /// The members that a request asks for, in its order.
 fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>> {
-    let (Some(set), Some(centre), Some(shape)) = (set, request.centre, request.shape) else {
-        return Vec::new();
-    };
-    let area = Area {
-        origin: Origin::new(centre),
-        shape,
-    };
-    let ranges = area.cells().into_iter().map(|cell| cell.scores());
+    match (set, &request.polygon, request.centre.zip(request.shape)) {
+        (Some(set), Some(polygon), _) => find_in(set, request, &polygon.cells(), |point| {
+            polygon.distance_to(point)
+        }),
+        (Some(set), None, Some((centre, shape))) => {
+            let origin = Origin::new(centre);
+            let area = Area { origin, shape };
+            find_in(set, request, &area.cells(), |point| area.distance_to(point))
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The same among the members in `cells`. `distance_to` is `None` for a place outside of the area.
+fn find_in<'s>(
+    set: &'s SortedSet,
+    request: &Request<'_>,
+    cells: &[Cell],
+    distance_to: impl Fn(Point) -> Option<f64>,
+) -> Vec<Found<'s>> {
+    let ranges = cells.iter().map(|cell| cell.scores());
     // What lies at the very end of the map.
     let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
     let members = ranges.flat_map(|scores| {
@@ -89,7 +104,7 @@ fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>>
     });
     let inside = members.filter_map(|(member, score)| {
         let point = Point::of_score(score);
-        let distance = area.distance_to(point)?;
+        let distance = distance_to(point)?;
         Some(Found {
             member,
             score,

@@ -90,3 +90,30 @@ fn a_score_stands_for_the_place_that_it_was_made_of() {
         assert!(far || back.score() == point.score(), "{point:?}");
     }
 }
+
+#[test]
+fn the_cells_of_a_polygon_hold_all_that_lies_in_it() {
+    use super::polygon::Polygon;
+
+    let (mut rng, mut inside) = (Rng::new(5), 0);
+    for _ in 0..2000 {
+        let (centre, reach) = (draw_point(&mut rng), 360.0 / f64::from(1 << rng.below(24)));
+        let mut near =
+            |degrees: f64, most: f64| (degrees + (part(&mut rng) - 0.5) * reach).clamp(-most, most);
+        let mut points = std::iter::repeat_with(|| Point {
+            longitude: near(centre.longitude, LONGITUDE_MAX),
+            latitude: near(centre.latitude, LATITUDE_MAX),
+        });
+        let polygon = Polygon::new(points.by_ref().take(5).collect());
+        let cells = polygon.cells();
+        assert!(cells.len() <= 9);
+        for score in points.take(50).map(Point::score) {
+            if score < SCORES_END && polygon.distance_to(Point::of_score(score)).is_some() {
+                inside += 1;
+                let holding = cells.iter().filter(|cell| cell.scores().contains(&score));
+                assert_eq!(holding.count(), 1, "{polygon:?}: {score}");
+            }
+        }
+    }
+    assert!(inside > 5000, "{inside}");
+}

@@ -10,6 +10,7 @@ use crate::slot::{shard_of, slot_of};
 use super::grammar::{
     COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, with_args,
 };
+use super::later::{REDIS_8, VALKEY_9};
 use super::passing::Replica;
 use super::{Scene, keyspaces};
 
@@ -180,6 +181,8 @@ fn every_write_tells_what_it_changed() {
         SKETCHES,
         PLACES,
         LATER,
+        REDIS_8,
+        VALKEY_9,
         REST,
     ];
     let all = all.concat();
@@ -199,7 +202,7 @@ fn every_write_tells_what_it_changed() {
             name.starts_with(|c| initials.contains(c))
         };
         let kind: Vec<&str> = match initials {
-            "" => STRINGS.to_vec(),
+            "" => [STRINGS, REDIS_8].concat(),
             _ => collections.clone().filter(is_kind).collect(),
         };
         for _ in 0..100 {

@@ -135,3 +135,70 @@ fn a_rule_excuses_only_what_it_names() {
     }
     assert!(!known.lists("A key"));
 }
+
+/// Commands whose last reply differs from a server's, one for each rule about a reply. Rules about
+/// settings and `COMMAND` are checked in `redis.rs`, those about events in the tests of notifications.
+#[rustfmt::skip]
+const WITNESSES: &[(&str, &str)] = &[
+    ("redis-8", "GEOADD g 1 1 a; GEOPOS g a"),
+    ("redis-8", "RPUSH l \"\"; SORT l"),
+    ("redis-8", "SET edge 0123456789012345678901234567890123456789abcd; OBJECT ENCODING edge"),
+    ("redis-8", "SET s a; BITCOUNT s 0"),
+    ("redis-8", "ZADD z 1 a; ZSCAN z 0 NOSCORES"),
+    ("redis-8", "HSETEX h NX FIELDS 1 f v"),
+    ("redis-8", "GEOSEARCH g BYPOLYGON 3 0 0 5 0 0 5"),
+    ("redis-8", "SET s 1; INCREX s BYFLOAT 0x10"),
+    ("valkey-9", "RPUSH l \"\"; SORT l"),
+    ("valkey-9", "SET k 0123456789012345678901234567890123456789abcde; OBJECT ENCODING k"),
+    ("valkey-9", "GETEX k EX 0"),
+    ("valkey-9", "GETEX k EX x"),
+    ("valkey-9", "SADD k a; GETEX k EX 0"),
+    ("valkey-9", "SADD k a; GETEX k EX x"),
+    ("valkey-9", "SCAN 0 TYPE nope"),
+    ("valkey-9", "GEOADD g 1 1 a; GEOSEARCH g FROMMEMBER b BYRADIUS 1 m"),
+    ("valkey-9", "GEOSEARCH g FROMLONLAT 1 1 ASC WITHDIST"),
+    ("valkey-9", "GEOADD w -175 0 a; GEOSEARCH w BYPOLYGON 4 -179 -80 179 -80 179 80 -179 80"),
+    ("valkey-9", "SET k a; SET k b IFEQ a XX"),
+    ("valkey-9", "SET k a; SET k b IFEQ x IFEQ a"),
+    ("valkey-9", "MSETEX 0 k v"),
+    ("valkey-9", "MSETEX 2 k v"),
+    ("valkey-9", "HSET h f v; HPEXPIREAT h 70368744177664 FIELDS 1 f"),
+];
+
+#[test]
+fn listed_differences_in_replies_exist() {
+    use super::{Scene, redis::Redis, render};
+
+    for server in ["redis-8", "valkey-9"] {
+        let Some(mut redis) = Redis::start_pinned(server) else {
+            return;
+        };
+        let witnesses = WITNESSES.iter().filter(|witness| witness.0 == server);
+        let replies = witnesses.map(|(_, lines)| {
+            let mut scene = Scene::new();
+            redis.reset();
+            let replies = lines.split("; ").map(|line| {
+                let replies = [scene.run_line(line), redis.run_line(line)];
+                (line, replies.map(|reply| render::reply(&reply)))
+            });
+            replies.collect::<Vec<_>>().pop().expect("a command")
+        });
+        let replies: Vec<(&str, [String; 2])> = replies.collect();
+        let known = Differences::of(server);
+        for (line, [ours, theirs]) in &replies {
+            let is_listed = ours != theirs && known.agree(line, ours, theirs, str::eq);
+            assert!(is_listed, "{server}: {line}: {ours} and {theirs}");
+        }
+        for rule in known.0 {
+            let subject = rule.0.clone();
+            let is_command = subject.starts_with(|first: char| first.is_ascii_uppercase());
+            let rule = Differences(vec![rule]);
+            let mut replies = replies.iter();
+            let is_shown =
+                replies.any(|(line, [ours, theirs])| rule.agree(line, ours, theirs, str::eq));
+            let is_checked =
+                is_command && !subject.starts_with("EVAL") && !subject.starts_with('X');
+            assert!(is_shown || !is_checked, "{server}: nothing shows {subject}");
+        }
+    }
+}

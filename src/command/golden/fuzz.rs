@@ -14,6 +14,7 @@ use super::grammar::{
     COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, pick,
     with_args,
 };
+use super::later::{REDIS_8, VALKEY_9};
 use super::redis::{Connection, Redis};
 use super::{Scene, render};
 
@@ -43,7 +44,7 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
             .and_then(|text| text.parse::<i64>().ok())
     };
     match command {
-        "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HKEYS" | "HGETALL" => {
+        "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HKEYS" | "HGETALL" | "ZSCAN" => {
             sorted(ours) == sorted(theirs)
         }
         // A bit that is written as it was makes Redis keep the string otherwise; short lists and sets are
@@ -168,7 +169,7 @@ fn redis_answers_random_commands_on_streams_alike() {
 }
 
 /// Plays random commands here and there, a fresh keyspace for each seed.
-fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
+pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
     let known = redis.differences();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
@@ -211,11 +212,13 @@ fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
 fn redis_counts_and_sees_changes_alike() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
+    let mut vocabularies = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
+    vocabularies.extend(redis.is("redis", 8).then_some(REDIS_8));
     let known = redis.differences();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
         let mut rng = Rng::new(seed);
-        let commands = [STRINGS, COLLECTIONS, SORTS, STREAMS][(seed % 4) as usize];
+        let commands = vocabularies[seed as usize % vocabularies.len()];
         let mut scene = Scene::new();
         redis.reset();
         let mut history = Vec::new();
@@ -310,6 +313,8 @@ fn reads_change_no_version_and_refusals_neither() {
     (600..800).for_each(|seed| check_versions(seed, GROUPS));
     (800..900).for_each(|seed| check_versions(seed, SKETCHES));
     (900..1000).for_each(|seed| check_versions(seed, PLACES));
+    (1000..1100).for_each(|seed| check_versions(seed, REDIS_8));
+    (1100..1200).for_each(|seed| check_versions(seed, VALKEY_9));
 }
 
 fn check_versions(seed: u64, commands: &[&str]) {

@@ -423,6 +423,19 @@ fn of_later_type(rng: &mut Rng, kind: &str) -> String {
             &["2000000000", "2000000100", "2100000000000", "1", "0", "x"],
         )
         .into(),
+        // Of "", "x" and "hello", of nothing, and no digest at all.
+        "digest" => {
+            let digests = ["2d06800538d394c2", "EAF06C6480B2CD11", "9555e8555c62dcfd"];
+            pick(rng, &[&digests[..], &["0000000000000000", "12"]].concat()).into()
+        }
+        "word" => pick(rng, &["", "x", "hello", "7"]).into(),
+        "bound" => match rng.below(8) {
+            0 => pick(rng, &["9223372036854775807", "-9223372036854775808", "x"]).into(),
+            1 => pick(rng, &["inf", "-inf", "2.5", "-0.125"]).into(),
+            _ => argument(rng, "n"),
+        },
+        // Within a region, so that polygons contain places. Never on an edge, nor twice the same.
+        "east" => format!("{}.{}", rng.below(60) as i64 - 20, rng.below(1_000_000)),
         "unit" => pick(rng, &["m", "km", "FT", "mi", "yd"]).into(),
         "length" => match rng.below(20) {
             0 => pick(rng, &["x", "-1", "0", "1e30"]).into(),

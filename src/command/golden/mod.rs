@@ -21,10 +21,12 @@ mod collections;
 pub(crate) mod differences;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;
+pub(crate) mod later;
 mod passing;
 mod propagation;
 pub(crate) mod redis;
 mod render;
+mod versions;
 
 use std::fs;
 use std::path::{Path, PathBuf};

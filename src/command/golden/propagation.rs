@@ -10,6 +10,7 @@ use crate::command::Rng;
 use crate::resp::{Args, Decoder};
 
 use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, draw, with_args};
+use super::later::{REDIS_8, VALKEY_9};
 use super::passing::texts;
 use super::redis::Redis;
 use super::{Scene, changes, fuzz, render};
@@ -93,7 +94,13 @@ fn redis_holds_the_same_after_each_propagated_command() {
     let rest = changes::REST.iter().copied();
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
     let rest: Vec<&str> = rest.collect();
+    // Redis 7.0 has no field expiry.
+    let later = [REDIS_8, VALKEY_9].concat().into_iter();
+    let later: Vec<&str> = later
+        .filter(|line| !line.contains("EXAT 2000000000"))
+        .collect();
     let grammars = [
+        &later,
         MIXED_SCORES,
         STRINGS,
         COLLECTIONS,

@@ -293,6 +293,7 @@ fn redis_describes_its_commands_alike() {
         let (first, last, step) = match spec.keys {
             Keys::Range { first, last, step } => (first, last, step),
             Keys::Counted { first: 0, .. } | Keys::Streams { .. } | Keys::None => (0, 0, 0),
+            Keys::CountedPairs => (0, 0, 0),
             Keys::Custom(_) => (1, 1, 1),
             Keys::Counted { first, .. } => (first as i32, first as i32, 1),
         };
@@ -314,7 +315,8 @@ fn redis_describes_its_commands_alike() {
             ("categories", words_behind(&info, &range) == categories),
             ("since", docs.contains(&since)),
         ] {
-            if !is_same && !known.lists(&format!("{what} of {}", spec.name)) {
+            // A difference that is listed has to exist.
+            if is_same == known.lists(&format!("{what} of {}", spec.name)) {
                 differing.push(format!(
                     "{what} of {}: {categories:?}\n  {info}\n  {docs}",
                     spec.name

@@ -3,8 +3,9 @@
 //! A field is absent from the moment it is due. The leader proposes its removal, as it does for keys; a write
 //! that names it takes it out before.
 
+use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::Unit;
+use crate::command::expiry::{Unit, reported};
 use crate::command::spec::Outcome;
 use crate::limits::EXPIRE_LOOKS;
 use crate::resp::{Args, Error, Reply};
@@ -81,10 +82,16 @@ fn move_expiry<'k>(
     if !is_there {
         return Ok(none(&request));
     }
+    let latest_ms = reported(context, u64::MAX);
     let may_change = |hash: &Hash, field: &[u8]| {
         let is_there = hash.fields_at(now_ms).get(field).is_some();
         is_there.then(|| match request.condition {
-            Some(Condition::Expiry(one)) => one.allows(hash.expiry_ms(field), at_ms as i64),
+            Some(Condition::Expiry(one)) => {
+                let before_ms = hash
+                    .expiry_ms(field)
+                    .map(|before_ms| before_ms.min(latest_ms));
+                one.allows(before_ms, at_ms as i64)
+            }
             _ => true,
         })
     };
@@ -152,7 +159,7 @@ fn times_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64
         Reply::Int(match time {
             None => ABSENT,
             Some(None) => NEVER,
-            Some(Some(at_ms)) => show(at_ms) as i64,
+            Some(Some(at_ms)) => show(reported(context, at_ms)) as i64,
         })
     });
     Ok(Reply::Array(times.collect()))
@@ -245,10 +252,14 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(Reply::Array(said))
 }
 
-/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
 pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    let request = Request::parse(args, 2, Command::Set, now_ms)?;
+    let command = match context.since(version::SECOND) {
+        true => Command::Set,
+        false => Command::SetV1,
+    };
+    let request = Request::parse(args, 2, command, now_ms)?;
     let hash = context.peek::<Hash>(key)?;
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let is_there = |field| fields.is_some_and(|fields| fields.get(field).is_some());
@@ -257,7 +268,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         Some(Condition::Present) => !request.fields().all(is_there),
         _ => false,
     };
-    if is_refused {
+    if is_refused || request.key_exists == Some(hash.is_none()) {
         return Ok(Reply::Int(0));
     }
     let limits = context.catalog.encodings();
@@ -322,6 +333,7 @@ pub(in crate::command) fn remove_expired(
             hash.remove(field);
         }
     }
+    context.database().count_expired_fields(due.len());
     let mut gate = context.gate();
     gate.note_besides(key, EXPIRED);
     gate.await_fields(key, false);

@@ -35,6 +35,14 @@ pub(super) enum Command {
     Expire,
     Get,
     Set,
+    /// `HSETEX` at cluster version 1, without `NX` and `XX`.
+    SetV1,
+}
+
+impl Command {
+    fn sets(self) -> bool {
+        matches!(self, Command::Set | Command::SetV1)
+    }
 }
 
 /// Fields, each an argument alone or with its value, and options before or behind them.
@@ -45,6 +53,8 @@ pub(super) struct Request<'a> {
     /// Arguments of each field.
     step: usize,
     pub condition: Option<Condition>,
+    /// `NX`, `XX`: whether the key has to exist.
+    pub key_exists: Option<bool>,
     pub lifetime: Lifetime,
 }
 
@@ -60,8 +70,9 @@ impl<'a> Request<'a> {
             args,
             first: 0,
             count: 0,
-            step: if command == Command::Set { 2 } else { 1 },
+            step: if command.sets() { 2 } else { 1 },
             condition: None,
+            key_exists: None,
             lifetime: Lifetime::Usual,
         };
         while at < args.len() {
@@ -70,6 +81,12 @@ impl<'a> Request<'a> {
                 at = request.first + request.count * request.step;
             } else if let Some(condition) = condition(args.get(at), command) {
                 request.set_condition(condition, command)?;
+                at += 1;
+            } else if command == Command::Set && (args.is(at, "nx") || args.is(at, "xx")) {
+                let exists = args.is(at, "xx");
+                if request.key_exists.replace(exists) == Some(!exists) {
+                    return Err(Error::SYNTAX);
+                }
                 at += 1;
             } else {
                 at = request.take_lifetime(at, command, now_ms)?;
@@ -102,6 +119,7 @@ impl<'a> Request<'a> {
             count,
             step: 1,
             condition: None,
+            key_exists: None,
             lifetime: Lifetime::Usual,
         })
     }
@@ -128,7 +146,7 @@ impl<'a> Request<'a> {
         let count = self.args.at(at + 1).and_then(count);
         self.count = count.ok_or(Error::fixed(match command {
             Command::Expire => "ERR Parameter `numFields` should be greater than 0",
-            Command::Get | Command::Set => "ERR invalid number of fields",
+            _ => "ERR invalid number of fields",
         }))?;
         self.first = at + 2;
         match self.count > (self.args.len() - self.first) / self.step {
@@ -158,7 +176,7 @@ impl<'a> Request<'a> {
         let unit = Unit::of_option(word).filter(|_| command != Command::Expire);
         let plain = match command {
             Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(Lifetime::Never),
-            Command::Set if word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Kept),
+            _ if command.sets() && word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Kept),
             _ => None,
         };
         if unit.is_none() && plain.is_none() {
@@ -167,7 +185,7 @@ impl<'a> Request<'a> {
         }
         if self.lifetime != Lifetime::Usual {
             return Err(Error::fixed(match command {
-                Command::Set => {
+                Command::Set | Command::SetV1 => {
                     "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
                 }
                 _ => "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
@@ -179,11 +197,7 @@ impl<'a> Request<'a> {
         };
         let time = self.args.at(at + 1);
         let time = time.ok_or(Error::fixed("ERR missing expire time"))?;
-        let name = if command == Command::Set {
-            "hsetex"
-        } else {
-            "hgetex"
-        };
+        let name = if command.sets() { "hsetex" } else { "hgetex" };
         self.lifetime = Lifetime::Until(until(time, unit, now_ms, name)?);
         Ok(at + 2)
     }
@@ -212,8 +226,8 @@ fn condition(word: &[u8], command: Command) -> Option<Condition> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     match command {
         Command::Expire => expiry::Condition::of_option(word).map(Condition::Expiry),
-        Command::Set if is(b"fnx") => Some(Condition::Absent),
-        Command::Set if is(b"fxx") => Some(Condition::Present),
-        Command::Get | Command::Set => None,
+        _ if command.sets() && is(b"fnx") => Some(Condition::Absent),
+        _ if command.sets() && is(b"fxx") => Some(Condition::Present),
+        _ => None,
     }
 }

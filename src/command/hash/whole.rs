@@ -4,7 +4,7 @@ use crate::command::argument::negatable;
 use crate::command::context::Context;
 use crate::command::draw;
 use crate::command::scan;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Group, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::Fields;
 
@@ -93,12 +93,13 @@ pub(super) fn hscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let Some(fields) = fields(context, args)? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args)?;
+    let options = scan::Options::parse(context, args, Group::Hash)?;
     let (next, fields) = fields.scan(cursor, options.count);
     let mut found = Vec::new();
     for (field, value) in fields {
         if options.select(field)? {
-            found.extend([Reply::bulk(field), Reply::bulk(value)]);
+            found.push(Reply::bulk(field));
+            found.extend((!options.names_only).then(|| Reply::bulk(value)));
         }
     }
     Ok(scan::reply(next, found))

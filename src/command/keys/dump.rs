@@ -1,11 +1,14 @@
 //! `DUMP` and `RESTORE`, in Redis' own format (`rdb/`): what one of the two servers gives, the other takes.
 
+use crate::catalog::version;
 use crate::legacy;
+use crate::limits::EXPIRY_MS_MAX;
 use crate::rdb::{Form, read_value, seal, unseal, version_of, why_not_own, write_value};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{EncodingLimits, ImageReader, Value, ValueRef};
 
 use super::super::context::Context;
+use super::super::expiry::invalid_time;
 use super::super::mutation;
 use super::super::spec::Outcome;
 
@@ -126,12 +129,25 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         _ if options.is_absolute => ttl_ms,
         _ => context.now_ms.saturating_add(ttl_ms),
     };
+    if context.since(version::SECOND) {
+        if expires_at_ms > EXPIRY_MS_MAX {
+            return Err(invalid_time("restore"));
+        }
+        if has_overflowing_field(&value) {
+            return Err(BAD_FORMAT);
+        }
+    }
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);
     } else {
         context.set(key, value, expires_at_ms);
     }
     Ok(Reply::Ok)
+}
+
+/// Whether it is a hash with a field that expires after [`EXPIRY_MS_MAX`].
+fn has_overflowing_field(value: &Value) -> bool {
+    matches!(value, Value::Hash(hash) if hash.last_expiry_ms() > Some(EXPIRY_MS_MAX))
 }
 
 #[cfg(test)]

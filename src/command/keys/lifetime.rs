@@ -3,7 +3,7 @@
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::super::context::Context;
-use super::super::expiry::{Condition, Unit, invalid_time};
+use super::super::expiry::{Condition, Unit, invalid_time, reported};
 use super::super::hash::remove_expired as remove_fields;
 use super::super::spec::Outcome;
 
@@ -61,7 +61,8 @@ fn move_expiry<'k>(
     let Some(entry) = context.peek_entry(key) else {
         return Ok(Reply::Int(0));
     };
-    let before_ms = Some(entry.expires_at_ms()).filter(|before_ms| *before_ms != 0);
+    let before_ms =
+        Some(reported(context, entry.expires_at_ms())).filter(|before_ms| *before_ms != 0);
     if !conditions.iter().all(|one| one.allows(before_ms, at_ms)) {
         return Ok(Reply::Int(0));
     }
@@ -106,7 +107,7 @@ fn time_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64)
     Ok(Reply::Int(match context.entry(args.get(1)) {
         None => -2,
         Some(entry) if entry.expires_at_ms() == 0 => -1,
-        Some(entry) => show(entry.expires_at_ms()) as i64,
+        Some(entry) => show(reported(context, entry.expires_at_ms())) as i64,
     }))
 }
 

@@ -11,11 +11,13 @@
 //! 0 begins and ends. Keys that are there throughout are met exactly once, as long as the number
 //! of shards stays: a cursor from before it changed begins anew.
 
+use crate::catalog::version;
 use crate::glob;
 use crate::keyspace::{EntryRef, SCAN_ORDER_BITS};
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::super::context::Context;
+use super::super::scan::ONLY_HSCAN;
 use super::super::spec::Outcome;
 
 /// Keys that `SCAN` meets in one call unless `COUNT` says otherwise.
@@ -72,13 +74,16 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: Args<'a>) -> Result<Options<'a>, Error> {
+    fn parse(context: &Context<'_>, args: Args<'a>) -> Result<Options<'a>, Error> {
         let mut options = Options {
             pattern: None,
             count: COUNT,
             type_name: None,
         };
         for at in (2..args.len()).step_by(2) {
+            if args.is(at, "novalues") && context.since(version::SECOND) {
+                return Err(ONLY_HSCAN);
+            }
             let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
             if args.is(at, "count") {
                 let count = parse_int(value).ok_or(Error::NOT_INTEGER)?;
@@ -113,7 +118,7 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         .ok()
         .and_then(|text| text.parse::<u64>().ok())
         .ok_or(Error::fixed("ERR invalid cursor"))?;
-    let options = Options::parse(args)?;
+    let options = Options::parse(context, args)?;
     let context = &*context;
     let Cursor { order, shard } = Cursor::decode(cursor, context.shards);
     // A cursor that names another shard came here by mistake: this one is walked from its start.

@@ -4,7 +4,7 @@ use crate::command::argument::{count, negatable};
 use crate::command::context::Context;
 use crate::command::draw;
 use crate::command::scan;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Group, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::{Kind, Member, Set};
 
@@ -164,7 +164,7 @@ pub(super) fn sscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let Some(set) = context.read::<Set>(args.get(1))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args)?;
+    let options = scan::Options::parse(context, args, Group::Set)?;
     let (next, members) = set.scan(cursor, options.count);
     let (mut found, mut digits) = (Vec::new(), itoa::Buffer::new());
     for member in members {

@@ -5,12 +5,17 @@
 //!   unless the command says otherwise.
 //! - A text never grows beyond [`BULK_BYTES_MAX`].
 
+mod condition;
+mod increx;
 mod lcs;
 mod number;
 mod set;
 mod slice;
 mod specs;
 
+pub(super) use increx::unbounded_increment;
+pub(super) use set::compares;
+pub use set::keeps_ttl;
 pub(super) use specs::SPECS;
 
 use crate::limits::BULK_BYTES_MAX;

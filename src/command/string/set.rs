@@ -1,19 +1,31 @@
 //! What sets a string anew, and what takes one or moves its expiry.
 
-use crate::resp::{Args, Error, Reply};
+use crate::catalog::version;
+use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{StringRef, Text, Value};
 
 use super::super::context::Context;
 use super::super::expiry::{Unit, expiry_at};
-use super::super::spec::Outcome;
+use super::super::spec::{Outcome, Spec};
+use super::condition::Comparison;
 
-/// Options of `SET` and `GETEX`.
+/// Which command's options are parsed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Set,
+    /// `SET` at cluster version 1: its one comparison is `IFEQ`, once, and without `NX` or `XX`.
+    SetV1,
+    GetEx,
+    MSetEx,
+}
+
+/// Options of `SET`, `GETEX` and `MSETEX`.
 #[derive(Default)]
 struct Options<'a> {
     only_absent: bool,
     only_present: bool,
-    /// Only where this is the value.
-    only_equal: Option<&'a [u8]>,
+    /// With its operand.
+    comparison: Option<(Comparison, &'a [u8])>,
     get: bool,
     keep_ttl: bool,
     persist: bool,
@@ -22,29 +34,24 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// Reads the options from argument `first` on. Those that contradict one another, or that the
-    /// command (`SET`, or else `GETEX`) does not know, are a syntax error.
-    fn parse(args: Args<'a>, first: usize, is_set: bool) -> Result<Options<'a>, Error> {
+    /// command does not know, are a syntax error.
+    fn parse(args: Args<'a>, first: usize, form: Form) -> Result<Options<'a>, Error> {
+        let (writes, is_set) = (form != Form::GetEx, matches!(form, Form::Set | Form::SetV1));
         let mut options = Options::default();
         let mut at = first;
         while at < args.len() {
             let unit = Unit::of_option(args.get(at));
-            let is_free = options.only_equal.is_none();
-            if is_set && args.is(at, "nx") && !options.only_present && is_free {
+            // Redis takes NX or XX after a comparison, and replicates the command in that form.
+            let takes_presence = writes && (form != Form::SetV1 || options.comparison.is_none());
+            if takes_presence && args.is(at, "nx") && !options.only_present {
                 options.only_absent = true;
-            } else if is_set && args.is(at, "xx") && !options.only_absent && is_free {
+            } else if takes_presence && args.is(at, "xx") && !options.only_absent {
                 options.only_present = true;
-            } else if let Some(value) = args.at(at + 1).filter(|_| is_set && args.is(at, "ifeq"))
-                && !options.only_absent
-                && !options.only_present
-                && is_free
-            {
-                options.only_equal = Some(value);
-                at += 1;
             } else if is_set && args.is(at, "get") {
                 options.get = true;
-            } else if is_set && args.is(at, "keepttl") && options.expiry.is_none() {
+            } else if writes && args.is(at, "keepttl") && options.expiry.is_none() {
                 options.keep_ttl = true;
-            } else if !is_set && args.is(at, "persist") && options.expiry.is_none() {
+            } else if !writes && args.is(at, "persist") && options.expiry.is_none() {
                 options.persist = true;
             } else if let (Some(unit), Some(time)) = (unit, args.at(at + 1))
                 && !options.keep_ttl
@@ -53,6 +60,12 @@ impl<'a> Options<'a> {
             {
                 options.expiry = Some((unit, time));
                 at += 1;
+            } else if let Some(comparison) = Comparison::of_option(args.get(at))
+                && let Some(operand) = args.at(at + 1)
+                && options.takes(comparison, form)
+            {
+                options.comparison = Some((comparison, operand));
+                at += 1;
             } else {
                 return Err(Error::SYNTAX);
             }
@@ -60,6 +73,46 @@ impl<'a> Options<'a> {
         }
         Ok(options)
     }
+
+    /// Whether `comparison` may follow the options so far.
+    fn takes(&self, comparison: Comparison, form: Form) -> bool {
+        let before = self.comparison.map(|(before, _)| before);
+        let is_known = match form {
+            Form::Set => before.is_none_or(|before| before == comparison),
+            Form::SetV1 => before.is_none() && comparison == Comparison::Equal,
+            Form::GetEx | Form::MSetEx => false,
+        };
+        is_known && !self.only_absent && !self.only_present
+    }
+
+    /// Whether `NX` and `XX` allow writing a key that exists, or one that does not.
+    fn allows(&self, exists: bool) -> bool {
+        match exists {
+            true => !self.only_absent,
+            false => !self.only_present,
+        }
+    }
+
+    /// The expiry that they name, in Unix ms; 0 for none.
+    fn expires_at_ms(&self, now_ms: u64, command: &str) -> Result<u64, Error> {
+        self.expiry
+            .map_or(Ok(0), |(unit, time)| expiry_at(time, unit, now_ms, command))
+    }
+}
+
+/// Whether the request is a `SET` or `MSETEX` with `KEEPTTL`.
+pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
+    let options = match spec.name {
+        "set" => Options::parse(args, 3, Form::Set),
+        "msetex" => pairs_end(args).and_then(|end| Options::parse(args, end, Form::MSetEx)),
+        _ => return false,
+    };
+    options.is_ok_and(|options| options.keep_ttl)
+}
+
+/// Whether a `SET` request compares the current value.
+pub(in crate::command) fn compares(args: Args<'_>) -> bool {
+    Options::parse(args, 3, Form::Set).is_ok_and(|options| options.comparison.is_some())
 }
 
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -68,15 +121,15 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         return Ok(Reply::Ok);
     }
     let key = args.get(1);
-    let options = Options::parse(args, 3, true)?;
-    if context.is_legacy && options.only_equal.is_some() {
+    let form = match context.since(version::SECOND) {
+        true => Form::Set,
+        false => Form::SetV1,
+    };
+    let options = Options::parse(args, 3, form)?;
+    if context.is_legacy && options.comparison.is_some() {
         return Err(Error::SYNTAX);
     }
-    let now_ms = context.now_ms;
-    let mut expires_at_ms = match options.expiry {
-        Some((unit, time)) => expiry_at(time, unit, now_ms, "set")?,
-        None => 0,
-    };
+    let mut expires_at_ms = options.expires_at_ms(context.now_ms, "set")?;
     let before = if options.get {
         Some(
             context
@@ -86,42 +139,27 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     } else {
         None
     };
-    if let Some(value) = options.only_equal
-        && !is_equal(context, key, value)?
-    {
+    let entry = context.peek_entry(key);
+    let mut is_allowed = options.allows(entry.is_some());
+    if is_allowed && let Some((comparison, operand)) = options.comparison {
+        // As in Redis, an absent key counts as no miss here.
+        let text = match entry {
+            Some(_) => context.read_string(key)?,
+            None => None,
+        };
+        is_allowed = comparison.holds(text.map(StringRef::as_bytes).as_deref(), operand)?;
+    }
+    if !is_allowed {
         return Ok(before.flatten().unwrap_or(Reply::Null));
     }
-    let entry = context.peek_entry(key);
-    let is_refused = match entry {
-        Some(_) => options.only_absent,
-        None => options.only_present,
-    };
     if options.keep_ttl {
         expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
-    }
-    if is_refused {
-        return Ok(before.flatten().unwrap_or(Reply::Null));
     }
     store(context, key, args.get(2), expires_at_ms);
     Ok(match before {
         Some(before) => before.unwrap_or(Reply::Null),
         None => Reply::Ok,
     })
-}
-
-/// Whether a key has this value.
-fn is_equal(context: &Context<'_>, key: &[u8], value: &[u8]) -> Result<bool, Error> {
-    let text = context.peek_string(key)?;
-    Ok(text.is_some_and(|text| *text.as_bytes() == *value))
-}
-
-/// `DELIFEQ key value`
-pub(super) fn delifeq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let is_equal = is_equal(context, args.get(1), args.get(2))?;
-    if is_equal {
-        context.remove(args.get(1));
-    }
-    Ok(Reply::flag(is_equal))
 }
 
 /// Sets `key` to a string that is gone at `expires_at_ms` (0 = never), which may have passed.
@@ -172,7 +210,7 @@ pub(super) fn getdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 
 pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let options = Options::parse(args, 2, false)?;
+    let options = Options::parse(args, 2, Form::GetEx)?;
     let Some(text) = context.read_string(key)? else {
         return Ok(Reply::Null);
     };
@@ -206,6 +244,35 @@ pub(super) fn msetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     }
     set_all(context, args);
     Ok(Reply::Int(1))
+}
+
+/// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all keys or none.
+pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let end = pairs_end(args)?;
+    let options = Options::parse(args, end, Form::MSetEx)?;
+    let mut expires_at_ms = options.expires_at_ms(context.now_ms, "msetex")?;
+    let keys_at = || (2..end).step_by(2);
+    if !keys_at().all(|at| options.allows(context.peek_entry(args.get(at)).is_some())) {
+        return Ok(Reply::Int(0));
+    }
+    for at in keys_at() {
+        if options.keep_ttl {
+            let entry = context.peek_entry(args.get(at));
+            expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
+        }
+        store(context, args.get(at), args.get(at + 1), expires_at_ms);
+    }
+    Ok(Reply::Int(1))
+}
+
+/// The position after the last key-value pair of `MSETEX`.
+fn pairs_end(args: Args<'_>) -> Result<usize, Error> {
+    let count = parse_int(args.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let end = 2 + 2 * count.ok_or(Error::fixed("ERR invalid numkeys value"))? as usize;
+    match end <= args.len() {
+        true => Ok(end),
+        false => Err(Error::fixed("ERR wrong number of key-value pairs")),
+    }
 }
 
 fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {

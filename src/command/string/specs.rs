@@ -1,7 +1,9 @@
 //! What the table says of string commands.
 
+use crate::catalog::version;
+
 use super::super::spec::{Flags, Group, Keys, Spec};
-use super::{get, lcs, mget, number, set, slice, strlen};
+use super::{condition, get, increx, lcs, mget, number, set, slice, strlen};
 
 const fn keys(last: i32, step: i32) -> Keys {
     Keys::Range {
@@ -66,7 +68,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     #[cfg(debug_assertions)]
     Spec {
         handler: Some(slice::append),
-        version: crate::catalog::version::NEWEST + 1,
+        version: version::NEWEST + 1,
         summary: "Appends a string to the value of a key. For tests of upgrades.",
         ..spec(49, "append.next", 3, QUICK)
     },
@@ -87,7 +89,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(9, "getdel", 2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(set::delifeq),
+        handler: Some(condition::delifeq),
         since: "9.0.0",
         summary: "Deletes a key if its value matches the string given.",
         ..spec(23, "delifeq", 3, Flags::WRITE.or(Flags::FAST))
@@ -172,5 +174,37 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
         summary: "Returns a substring from a string value.",
         ..spec(22, "substr", 4, Flags::READONLY)
+    },
+    Spec {
+        handler: Some(set::msetex),
+        keys: Keys::CountedPairs,
+        since: "8.4.0",
+        version: version::SECOND,
+        complexity: "O(N) where N is the number of keys to set.",
+        summary: "Atomically sets several strings with one condition and one expiry.",
+        ..spec(24, "msetex", -4, WRITE.or(Flags::MOVABLE_KEYS))
+    },
+    Spec {
+        handler: Some(condition::delex),
+        since: "8.4.0",
+        version: version::SECOND,
+        complexity: "O(N) where N is the length of the value that is compared.",
+        summary: "Deletes a key, optionally only if its value or digest meets a condition.",
+        ..spec(25, "delex", -2, Flags::WRITE_FAST)
+    },
+    Spec {
+        handler: Some(condition::digest),
+        since: "8.4.0",
+        version: version::SECOND,
+        complexity: "O(N) where N is the length of the value.",
+        summary: "Returns the XXH3 hash of a string in hexadecimal.",
+        ..spec(26, "digest", 2, READ)
+    },
+    Spec {
+        handler: Some(increx::increx),
+        since: "8.8.0",
+        version: version::SECOND,
+        summary: "Increments a number within optional bounds and sets its expiry.",
+        ..spec(27, "increx", -2, QUICK)
     },
 ];

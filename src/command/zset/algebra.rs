@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use foldhash::{HashMap, HashMapExt};
 
+use crate::catalog::version;
 use crate::command::argument::{at_least, integer};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -25,22 +26,33 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the operands that have the member.
+    Count,
 }
 
 impl Aggregate {
-    fn parse(argument: &[u8]) -> Result<Aggregate, Error> {
+    fn parse(context: &Context<'_>, argument: &[u8]) -> Result<Aggregate, Error> {
         match argument.to_ascii_lowercase().as_slice() {
             b"sum" => Ok(Aggregate::Sum),
             b"min" => Ok(Aggregate::Min),
             b"max" => Ok(Aggregate::Max),
+            b"count" if context.since(version::SECOND) => Ok(Aggregate::Count),
             _ => Err(Error::SYNTAX),
+        }
+    }
+
+    /// What one operand contributes. It may be NaN.
+    fn weighted(self, weight: f64, score: f64) -> f64 {
+        match self {
+            Aggregate::Count => weight,
+            _ => weight * score,
         }
     }
 
     fn join(self, a: f64, b: f64) -> f64 {
         match self {
             // The infinities cancel out.
-            Aggregate::Sum => number(a + b),
+            Aggregate::Sum | Aggregate::Count => number(a + b),
             Aggregate::Min => number(a.min(b)),
             Aggregate::Max => number(a.max(b)),
         }
@@ -158,7 +170,7 @@ impl<'c> Request<'c> {
                 }
                 at += count;
             } else if combines && behind >= 1 && args.is(at, "aggregate") {
-                request.aggregate = Aggregate::parse(args.get(at + 1))?;
+                request.aggregate = Aggregate::parse(context, args.get(at + 1))?;
                 at += 1;
             } else if form == Form::Answer && args.is(at, "withscores") {
                 request.with_scores = true;
@@ -190,7 +202,7 @@ impl<'c> Request<'c> {
         let mut scores: HashMap<Cow<'c, [u8]>, f64> = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.iter() {
-                let score = number(weight * score);
+                let score = number(self.aggregate.weighted(*weight, score));
                 scores
                     .entry(member)
                     .and_modify(|before| *before = self.aggregate.join(*before, score))
@@ -203,10 +215,11 @@ impl<'c> Request<'c> {
     fn intersection(&self) -> impl Iterator<Item = Scored<'c>> {
         let (first, weight) = self.sources[0];
         first.iter().filter_map(move |(member, score)| {
-            let mut joined = number(weight * score);
+            let mut joined = number(self.aggregate.weighted(weight, score));
             for (source, weight) in &self.sources[1..] {
                 // Not made a number first: an undefined product makes the sum 0, as in Redis.
-                joined = self.aggregate.join(joined, weight * source.score(&member)?);
+                let score = self.aggregate.weighted(*weight, source.score(&member)?);
+                joined = self.aggregate.join(joined, score);
             }
             Some((member, joined))
         })

@@ -4,7 +4,7 @@ use crate::command::argument::negatable;
 use crate::command::context::Context;
 use crate::command::draw;
 use crate::command::scan;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Group, Outcome};
 use crate::resp::{Args, Error, Reply, format_double};
 use crate::value::SortedSet;
 
@@ -99,14 +99,14 @@ pub(super) fn zscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let Some(set) = context.read::<SortedSet>(args.get(1))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args)?;
+    let options = scan::Options::parse(context, args, Group::SortedSet)?;
     let (next, members) = set.scan(cursor, options.count);
     let mut found = Vec::new();
     for (member, score) in members {
         if options.select(member)? {
+            found.push(Reply::bulk(member));
             // Never a RESP3 double, in either protocol.
-            let score = format_double(score);
-            found.extend([Reply::bulk(member), Reply::bulk_owned(score)]);
+            found.extend((!options.names_only).then(|| Reply::bulk_owned(format_double(score))));
         }
     }
     Ok(scan::reply(next, found))

@@ -221,6 +221,11 @@ impl Engine {
         self.catalog.source()
     }
 
+    /// The cluster version, as far as this core has applied the log.
+    pub fn cluster_version(&self) -> u16 {
+        self.catalog.version()
+    }
+
     /// The users, as this core knows them.
     pub fn users(&self) -> &Arc<Users> {
         &self.users

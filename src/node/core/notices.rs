@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 
-use crate::command::{Group, Spec};
+use crate::command::{Group, Spec, keeps_ttl};
 use crate::config::{EventClass, KeyspaceEvents};
 use crate::keyspace::{Change, Event, Events};
 use crate::node::pubsub::PubSub;
@@ -55,6 +55,7 @@ const NAMES: &[(&str, &str)] = &[
     ("incr", "incrby"),
     ("lpushx", "lpush"),
     ("mset", "set"),
+    ("msetex", "set"),
     ("msetnx", "set"),
     ("pfmerge", "pfadd"),
     ("psetex", "set"),
@@ -76,6 +77,8 @@ const EXPIRING: &[&str] = &[
     "expire",
     "expireat",
     "getex",
+    "increx",
+    "msetex",
     "pexpire",
     "pexpireat",
     "psetex",
@@ -226,6 +229,7 @@ fn named<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c
     }
     let mut events: Vec<Named<'c>> = Vec::new();
     let (class, name) = (class_of(spec), name_of(spec, args));
+    let sets_expiry = EXPIRING.contains(&spec.name) && !keeps_ttl(spec, args);
     for change in changes {
         let is_told = events
             .last()
@@ -244,12 +248,13 @@ fn named<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c
                 let is_taken = spec.name == "smove" && is_at(change, args, 1);
                 add(class, if is_taken { "srem" } else { name });
             }
-            Event::ExpirySet => {
-                let is_kept = spec.name == "set" && has(args, "keepttl");
-                if EXPIRING.contains(&spec.name) && !is_kept {
-                    add(EventClass::Generic, "expire");
-                }
+            Event::ExpirySet if !sets_expiry => {}
+            // Redis reports the expiry of each key before its value here.
+            Event::ExpirySet if spec.name == "msetex" => {
+                let expire = (EventClass::Generic, "expire", change.db, &change.key);
+                events.insert(events.len().saturating_sub(1), expire);
             }
+            Event::ExpirySet => add(EventClass::Generic, "expire"),
             Event::ExpiryTaken => add(EventClass::Generic, "persist"),
             Event::Removed => {
                 if EMPTYING.contains(&spec.name) && !is_told {
@@ -345,6 +350,8 @@ fn name_of(spec: &Spec, args: Args<'_>) -> &'static str {
         "lmpop" | "blmpop" => "rpop",
         "zmpop" | "bzmpop" if has("min") => "zpopmin",
         "zmpop" | "bzmpop" => "zpopmax",
+        "increx" if has("byfloat") => "incrbyfloat",
+        "increx" => "incrby",
         "zadd" if has("incr") => "zincr",
         name => {
             let found = NAMES.iter().find(|(command, _)| *command == name);

@@ -8,6 +8,7 @@ use crate::command::golden::fuzz::rounds;
 use crate::command::golden::grammar::{
     COLLECTIONS, GROUPS, LATER, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, with_args,
 };
+use crate::command::golden::later::REDIS_8;
 use crate::command::golden::redis::{Connection, Redis};
 use crate::command::{Rng, resolve};
 
@@ -88,6 +89,17 @@ fn events_have_their_names_and_classes() {
     for (line, expected) in [
         ("SET a 1 EX 100", "new:n set:$ expire:g"),
         ("SET a 1 KEEPTTL", "set:$"),
+        ("SET a keepttl EX 100", "set:$ expire:g"),
+        (
+            "MSETEX 2 a 1 m 2 EX 100",
+            "expire:g set:$ new:n expire:g set:$",
+        ),
+        ("MSETEX 2 a 1 m 2 KEEPTTL", "set:$ set:$"),
+        ("INCREX m PERSIST", "incrby:$ persist:g"),
+        ("INCREX m BYFLOAT 1 EX 100", "incrbyfloat:$ expire:g"),
+        ("INCREX m UBOUND 0 EX 100", ""),
+        ("DELEX m IFNE 0", "del:g"),
+        ("DELEX m IFNE 0", "keymiss:m"),
         ("PERSIST a", "persist:g"),
         ("RENAME a b", "new:n rename_from:g rename_to:g"),
         ("MOVE b 1", "new:n move_from:g move_to:g"),
@@ -143,6 +155,36 @@ fn events_have_their_names_and_classes() {
 }
 
 #[test]
+fn listed_differences_in_events_exist() {
+    for (server, line) in [
+        ("redis-8", "MSETEX 1 k v PXAT 1"),
+        ("valkey-9", "EXPIRE k -1"),
+        ("valkey-9", "PEXPIREAT k 1"),
+        ("valkey-9", "GETEX k PXAT 1"),
+        ("valkey-9", "GETEX absent EX 0"),
+    ] {
+        let Some(mut redis) = Redis::start_pinned(server) else {
+            return;
+        };
+        let (mut scene, mut listener) = (Scene::new(), redis.connect());
+        redis.run_line("SET k v");
+        redis.run_line("CONFIG SET notify-keyspace-events AEnm");
+        listener.run_line("PSUBSCRIBE __keyevent@*__:*");
+        listener.run_line("SUBSCRIBE marker");
+        redis.run_line(line);
+        redis.run_line("PUBLISH marker x");
+        scene.run_line("SET k v");
+        scene.run_line(line);
+        let words: Vec<String> = line.split(' ').map(String::from).collect();
+        let events = [named_here(&scene, &words), told(&mut listener)];
+        let [ours, theirs] = events.map(|events| format!("{events:?}"));
+        let subject = format!("events of {line}");
+        let is_listed = redis.differences().agree(&subject, &ours, &theirs, str::eq);
+        assert!(ours != theirs && is_listed, "{line}: {ours} and {theirs}");
+    }
+}
+
+#[test]
 #[ignore = "starts a redis-server"]
 fn redis_names_events_alike() {
     let mut redis = Redis::start();
@@ -165,7 +207,8 @@ fn redis_names_events_alike() {
             PLACES,
         ];
         let commands = match is_later && seed % 2 == 0 {
-            true => LATER,
+            true if seed % 4 == 0 => LATER,
+            true => REDIS_8,
             false => vocabularies[seed as usize % vocabularies.len()],
         };
         let commands = [commands, REST].concat();

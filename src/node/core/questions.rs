@@ -138,6 +138,9 @@ pub struct Report {
     /// Keys of this core's shard that are waited for, and clients that wait with a timeout.
     pub keys_awaited: usize,
     pub timeouts: usize,
+    /// Clients that `WATCH`, and a hash of each key that they watch: cores may share keys.
+    pub watching: usize,
+    pub watched_keys: Vec<u64>,
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
     pub dataset_bytes: u64,

@@ -244,8 +244,12 @@ fn kill_filter(args: Args<'_>, own: u64) -> Result<(Filter, bool), Error> {
         } else if args.is(at, "type") {
             filter.kind = Some(client_type(args.get(at + 1))?);
         } else if args.is(at, "maxage") {
-            let age = parse_int(args.get(at + 1)).filter(|age| *age > 0);
-            filter.age_s_min = Some(age.ok_or(Error::NOT_INTEGER)? as u64);
+            let error = Error::fixed("ERR maxage is not an integer or out of range");
+            let age_s = parse_int(args.get(at + 1)).ok_or(error)?;
+            if age_s <= 0 {
+                return Err(Error::fixed("ERR maxage should be greater than 0"));
+            }
+            filter.age_s_min = Some(age_s as u64);
         } else if args.is(at, "skipme") && args.is(at + 1, "no") {
             filter.except = None;
         } else if !(args.is(at, "skipme") && args.is(at + 1, "yes")) {

@@ -174,6 +174,7 @@ impl Engine {
         let (mut listened, mut tracked) = (Listened::default(), Tracked::default());
         let mut used_bytes = self.memory.bytes();
         let mut held = Held::default();
+        let mut watched_keys = std::collections::HashSet::new();
         for answer in answers {
             let Answer::Report(report) = answer else {
                 continue;
@@ -186,6 +187,8 @@ impl Engine {
             snapshot.clients.blocked += report.blocked;
             snapshot.clients.keys_awaited += report.keys_awaited;
             snapshot.clients.timeouts += report.timeouts;
+            snapshot.clients.watching += report.watching;
+            watched_keys.extend(report.watched_keys.iter().copied());
             let clients = &mut snapshot.clients;
             clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
             clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
@@ -205,6 +208,7 @@ impl Engine {
                 sum.database = info.database;
                 sum.keys += info.keys;
                 sum.expires += info.expires;
+                sum.volatile_hashes += info.volatile_hashes;
             }
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
@@ -226,6 +230,7 @@ impl Engine {
             snapshot.eventual.splice(..0, held.fields());
         }
         snapshot.clients.clients_max = self.config.clients_max();
+        snapshot.clients.watched_keys = watched_keys.len();
         snapshot.clients.listening = listened.clients;
         snapshot.clients.tracking = tracked.clients;
         snapshot.stats.tracked = [tracked.keys, tracked.items, tracked.prefixes.len()];

@@ -5,11 +5,12 @@
 //! - What is held back meanwhile: `admit`.
 
 use crate::clock;
+use crate::command::timeout_ms;
 use crate::node::client::Client;
 use crate::node::core::barrier::Pause;
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Purpose, Question};
-use crate::resp::{Error, parse_int};
+use crate::resp::Error;
 
 use super::dispatch::Flow;
 use super::functions::Request;
@@ -18,28 +19,25 @@ impl Engine {
     /// `CLIENT PAUSE timeout [WRITE|ALL]`, the timeout in ms.
     pub(super) fn pause(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let args = request.args;
-        let text = match (args.at(2).and_then(parse_int), args.at(3)) {
-            _ if args.len() > 4 => {
-                "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP."
+        let timeout_ms = match args.at(3) {
+            _ if args.len() > 4 => Err(Error::fixed(
+                "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.",
+            )),
+            Some(_) if !args.is(3, "write") && !args.is(3, "all") => {
+                Err(Error::fixed("ERR CLIENT PAUSE mode must be WRITE or ALL"))
             }
-            (_, Some(_)) if !args.is(3, "write") && !args.is(3, "all") => {
-                "ERR CLIENT PAUSE mode must be WRITE or ALL"
-            }
-            (None, _) => "ERR timeout is not an integer or out of range",
-            (Some(..0), _) => "ERR timeout is negative",
-            (Some(timeout_ms), _) => {
+            _ => timeout_ms(args.get(2), clock::now_ms()),
+        };
+        match timeout_ms {
+            Ok(timeout_ms) => {
                 let pause = Pause {
-                    until_ms: clock::steady_ms().saturating_add(timeout_ms as u64),
+                    until_ms: clock::steady_ms().saturating_add(timeout_ms),
                     all: !args.is(3, "write"),
                 };
-                return self.ask(
-                    client,
-                    request.id,
-                    Question::Pause(Some(pause)),
-                    Purpose::Done,
-                );
+                let question = Question::Pause(Some(pause));
+                self.ask(client, request.id, question, Purpose::Done)
             }
-        };
-        self.refuse(client, Error::fixed(text))
+            Err(error) => self.refuse(client, error),
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! What this core answers of itself, where it or another core asks. Not done here: the reply that is
 //! made of all answers (`combine`).
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use crate::config::Logging;
 use crate::error::Unavailable;
 use crate::keyspace::Database;
@@ -199,6 +201,10 @@ impl Engine {
         }
         clients.each(&mut |view| {
             report.clients += 1;
+            let watched = view.session.watched.iter();
+            report.watching += usize::from(watched.len() > 0);
+            let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
+            report.watched_keys.extend(hashes);
             report.blocked += usize::from(view.is_blocked);
             report.clients_bytes += (view.input_bytes + view.output_bytes) as u64;
             report.input_bytes_max = report.input_bytes_max.max(view.input_bytes as u64);
@@ -214,11 +220,13 @@ impl Engine {
                     keys: db.len() as u64,
                     expires: db.volatile() as u64,
                     ttl_ms_mean: 0,
+                    volatile_hashes: db.volatile_hashes() as u64,
                 });
                 report.dataset_bytes += self.memory.database_bytes(db);
                 let (hits, misses) = db.lookups();
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;
+                report.metrics.counters.fields_expired += db.expired_fields();
             }
         }
         report.eventual = self.eventual.held();
@@ -262,7 +270,7 @@ impl Filter {
             && self.except != Some(session.id)
             && self
                 .age_s_min
-                .is_none_or(|age| now_ms.saturating_sub(session.connected_at_ms) >= age * 1000)
+                .is_none_or(|age| now_ms.saturating_sub(session.connected_at_ms) / 1000 >= age)
     }
 }
 

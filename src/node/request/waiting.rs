@@ -5,6 +5,7 @@
 //! again until the timeout, so that it waits for no connection that is gone.
 
 use crate::clock;
+use crate::command::timeout_ms;
 use crate::limits::WAIT_ROUND_MS;
 use crate::node::client::{Client, Clients};
 use crate::node::cluster::copies::Awaited;
@@ -26,13 +27,10 @@ impl Engine {
         let Some(replicas) = parse_int(args.get(1)) else {
             return self.refuse(client, Error::NOT_INTEGER);
         };
-        match parse_int(args.get(2)) {
-            None => client.refuse(Error::fixed(
-                "ERR timeout is not an integer or out of range",
-            )),
-            Some(timeout) if timeout < 0 => client.refuse(Error::fixed("ERR timeout is negative")),
-            Some(_) if !may_wait(client) => return Flow::Wait,
-            Some(timeout) => {
+        match timeout_ms(args.get(2), clock::now_ms()) {
+            Err(error) => client.refuse(error),
+            Ok(_) if !may_wait(client) => return Flow::Wait,
+            Ok(timeout) => {
                 return self.wait_for_copies(client, id, replicas, timeout, false);
             }
         }
@@ -42,23 +40,22 @@ impl Engine {
     /// `WAITAOF local replicas timeout`: syncs the logs where the writes did not.
     pub(super) fn waitaof(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, args, .. } = request;
-        let numbers: Vec<Option<i64>> = args.iter_from(1).map(parse_int).collect();
-        let [Some(local), Some(replicas), Some(timeout)] = numbers[..] else {
+        let [Some(local), Some(replicas)] = [1, 2].map(|at| parse_int(args.get(at))) else {
             return self.refuse(client, Error::NOT_INTEGER);
         };
-        let text = match (local, replicas, timeout) {
-            (2.., ..) => "ERR value is out of range, must be between 0 and 1",
-            (..0, ..) | (_, ..0, _) => "ERR value is out of range, must be positive",
-            (.., ..0) => "ERR timeout is negative",
+        let text = match (local, replicas) {
+            (2.., _) => "ERR value is out of range, must be between 0 and 1",
+            (..0, _) | (_, ..0) => "ERR value is out of range, must be positive",
             _ => "",
         };
         if !text.is_empty() {
             return self.refuse(client, Error::fixed(text));
         }
-        if !may_wait(client) {
-            return Flow::Wait;
+        match timeout_ms(args.get(3), clock::now_ms()) {
+            Err(error) => self.refuse(client, error),
+            Ok(_) if !may_wait(client) => Flow::Wait,
+            Ok(timeout) => self.wait_for_copies(client, id, replicas, timeout, true),
         }
-        self.wait_for_copies(client, id, replicas, timeout, true)
     }
 
     fn wait_for_copies(
@@ -66,13 +63,13 @@ impl Engine {
         client: &mut Client,
         id: u64,
         replicas: i64,
-        timeout_ms: i64,
+        timeout_ms: u64,
         on_disk: bool,
     ) -> Flow {
         let until_ms = match timeout_ms {
             _ if client.session.is_executing() => 0,
             0 => u64::MAX,
-            timeout_ms => clock::steady_ms().saturating_add(timeout_ms as u64),
+            timeout_ms => clock::steady_ms().saturating_add(timeout_ms),
         };
         let awaited = Awaited {
             index: { self.writes.index_of(client.written) }.max(client.waited_index),

@@ -13,7 +13,7 @@ mod users;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use crate::kit::{Server, on_each};
+use crate::kit::{Cluster, Server, on_each};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -66,6 +66,27 @@ fn run_script(interpreter: &Path, script: &str, server: &Server) {
 #[test]
 fn redis_py() {
     on_each(|server| run_script(&python(), "redis_py.py", &server));
+}
+
+#[test]
+fn redis_py_caches() {
+    on_each(|server| run_script(&python(), "redis_py_cache.py", &server));
+}
+
+#[test]
+fn redis_py_caches_through_a_follower() {
+    let mut cluster = Cluster::together(3, 2, &[]);
+    cluster.begin(3);
+    let ports = [cluster.follower(), cluster.leader()].map(|node| {
+        let address = cluster.address(node);
+        address.rsplit(':').next().unwrap().to_string()
+    });
+    let mut command = program(&python());
+    command.arg(root().join("tests/it/clients/redis_py_cache.py"));
+    cluster.beside(0, command.args(ports));
+    let output = command.output().expect("Python starts");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
 }
 
 #[test]

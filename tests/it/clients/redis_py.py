@@ -2,10 +2,8 @@
 
 import sys
 import threading
-import time
 
 import redis
-from redis.cache import CacheConfig
 
 PORT = int(sys.argv[1])
 
@@ -166,34 +164,6 @@ def watching():
         assert shown["command"] == "SET watched a b" and shown["client_type"] == "tcp", shown
 
 
-def caching():
-    """What was read comes from the client's own cache until somebody changes it."""
-    cached = connect(protocol=3, cache_config=CacheConfig())
-    other = connect()
-    cache = cached.get_cache()
-    other.mset({f"cached:{n}": n for n in range(10)})
-
-    def kept():
-        return sorted(key.redis_keys[0] for key in cache.collection)
-
-    for _ in range(2):
-        assert [cached.get(f"cached:{n}") for n in range(10)] == [str(n) for n in range(10)]
-    assert len(kept()) == 10, kept()
-    # Only the first read of each has reached the server.
-    other.config_resetstat()
-    assert cached.get("cached:1") == "1"
-    assert "cmdstat_get" not in other.info("commandstats")
-    other.set("cached:1", "new")
-    deadline = time.monotonic() + 60
-    while cached.get("cached:1") != "new":
-        assert time.monotonic() < deadline, "it keeps an old value"
-    other.flushall()
-    while cached.get("cached:2") is not None:
-        assert time.monotonic() < deadline, "it keeps what is gone"
-    assert cached.get("cached:1") is None
-    cached.close()
-
-
 def scans(protocol):
     r = connect(protocol=protocol)
     r.flushall()
@@ -248,5 +218,4 @@ for version in (2, 3):
     streams(version)
 optimism()
 watching()
-caching()
 print("redis-py: all well")

@@ -38,6 +38,8 @@ fn what_is_refused_says_why() {
         for line in [
             "APPEND k v",
             "INCRBYFLOAT k 1",
+            "INCREX k BYFLOAT 1",
+            "INCREX k UBOUND 5",
             "SETBIT k 1 1",
             "LPUSH k v",
             "HSET k f v",
@@ -88,6 +90,41 @@ fn what_is_refused_says_why() {
         let reply = call(&mut connection, &["EVAL", script, "1", "k"]);
         assert!(reply.text().contains("databases of one kind"), "{reply:?}");
     });
+}
+
+/// `INCREX` without bounds is a counter: increments on different nodes add up.
+#[test]
+fn conditional_commands_work_and_increx_counts() {
+    let cluster = Cluster::of_three(&SETTING);
+    let mut connections = [0, 1, 2].map(|node| enter(cluster.connect(node)));
+    for (line, expected) in [
+        ("MSETEX 2 {k}a hello {k}b 2 NX EX 1000", ":1"),
+        ("DIGEST {k}a", "9555e8555c62dcfd"),
+        ("SET {k}a v IFDNE 9555e8555c62dcfd", "nil"),
+        ("DELEX {k}b IFNE 1", ":1"),
+    ] {
+        assert_eq!(
+            crate::kit::shown(&connections[0].ask(line)),
+            expected,
+            "{line}"
+        );
+    }
+    assert!(connections[0].ask("MSETEX 2 a 1 b 2").is_error("CROSSSLOT"));
+    for _ in 0..20 {
+        for connection in &mut connections {
+            let reply = connection.ask("INCREX hits BYINT 2 EX 1000 ENX");
+            assert_eq!(reply.elements()[1], integer(2));
+        }
+    }
+    for connection in &mut connections {
+        eventually("all increments arrive", || {
+            connection.ask("GET hits") == bulk("120")
+        });
+        eventually("the keys arrive", || {
+            connection.ask("EXISTS {k}a {k}b") == integer(1)
+        });
+        assert!(connection.ask("TTL hits").int() > 0);
+    }
 }
 
 #[test]

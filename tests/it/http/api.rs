@@ -61,6 +61,8 @@ fn a_key_is_a_resource() {
     for (line, status) in [
         ("GET /v1/keys/a?ttl=1", 400),
         ("PUT /v1/keys/a?ttl=0", 400),
+        ("PUT /v1/keys/a?ttl=9223372036854775807", 400),
+        ("PUT /v1/keys/a?ttl=inf", 400),
         ("GET /v1/keys/a?db=16", 400),
         ("GET /v1/keys/%zz", 400),
         ("GET /v1/nothing", 404),

@@ -35,6 +35,23 @@ impl Redis {
         redis
     }
 
+    /// Starts a server that `scripts/install` pins by this name. Skips the test where it is missing.
+    pub fn start_pinned(name: &str, directory: &Path, args: &[&str]) -> Option<Redis> {
+        let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/servers");
+        let program = servers.join(name).join("bin/redis-server");
+        if !program.exists() {
+            super::skip(&format!(
+                "{name} is not installed; scripts/install needs micromamba for it"
+            ));
+            return None;
+        }
+        let redis = Redis::spawn_program(Command::new(program), directory, args, |_| {});
+        eventually("redis-server has loaded", || {
+            Connection::open(redis.port, PATIENCE).is_ok_and(serves)
+        });
+        Some(redis)
+    }
+
     /// Starts one beside a node of a cluster. The second value is where it is reached.
     pub fn start_beside(
         entrance: &Entrance,
@@ -50,9 +67,18 @@ impl Redis {
     }
 
     fn spawn(directory: &Path, args: &[&str], prepare: impl FnOnce(&mut Command)) -> Redis {
-        let port = free_port();
         let program = std::env::var_os("REDIS_SERVER");
-        let mut command = Command::new(program.unwrap_or("redis-server".into()));
+        let command = Command::new(program.unwrap_or("redis-server".into()));
+        Redis::spawn_program(command, directory, args, prepare)
+    }
+
+    fn spawn_program(
+        mut command: Command,
+        directory: &Path,
+        args: &[&str],
+        prepare: impl FnOnce(&mut Command),
+    ) -> Redis {
+        let port = free_port();
         command
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no", "--dir"])

@@ -33,6 +33,21 @@ impl Wire {
         self.call(&words.split_whitespace().collect::<Vec<_>>())
     }
 
+    /// Runs each request, and wants its reply as [`shown`](super::shown) has it.
+    #[track_caller]
+    pub fn expect(&mut self, exchanges: &[(&str, &str)]) {
+        for (request, expected) in exchanges {
+            assert_eq!(super::shown(&self.run(request)), *expected, "{request}");
+        }
+    }
+
+    /// A field of `INFO`.
+    #[track_caller]
+    pub fn info(&mut self, name: &str) -> String {
+        let info = self.run("INFO everything").text();
+        field(&info, name).expect(name).to_string()
+    }
+
     /// Reads one reply.
     ///
     /// # Panics

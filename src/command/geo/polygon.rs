@@ -1,0 +1,110 @@
+//! Polygons of `GEOSEARCH .. BYPOLYGON`.
+//!
+//! As in Valkey, an edge is a straight line in longitude and latitude, so none crosses the antimeridian.
+
+use crate::resp::{Args, Error, parse_int};
+
+use super::distance::Origin;
+use super::grid::{Cell, Point, STEPS_MAX};
+use super::place::point;
+
+/// Most rows, and most columns, of the cells that cover a polygon.
+const COVER_SPAN: u32 = 3;
+
+#[derive(Debug)]
+pub struct Polygon {
+    /// At least three.
+    vertices: Vec<Point>,
+    /// Corners of the bounding box.
+    south_west: Point,
+    north_east: Point,
+    /// Distances are measured from the centroid of the vertices.
+    centroid: Origin,
+}
+
+impl Polygon {
+    /// `count longitude latitude ..` from argument `at` on.
+    pub fn parse(args: Args<'_>, at: usize) -> Result<Polygon, Error> {
+        let count = parse_int(args.get(at)).and_then(|count| i32::try_from(count).ok());
+        let count = count.ok_or(Error::fixed("ERR invalid number of vertices"))?;
+        if count < 3 || count as usize > (args.len() - at - 1) / 2 {
+            return Err(Error::fixed(
+                "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
+            ));
+        }
+        let vertices = (0..count as usize).map(|index| point(args, at + 1 + 2 * index));
+        vertices.collect::<Result<_, _>>().map(Polygon::new)
+    }
+
+    pub fn new(vertices: Vec<Point>) -> Polygon {
+        let corner = |pick: fn(f64, f64) -> f64| {
+            vertices.iter().fold(vertices[0], |corner, vertex| Point {
+                longitude: pick(corner.longitude, vertex.longitude),
+                latitude: pick(corner.latitude, vertex.latitude),
+            })
+        };
+        Polygon {
+            south_west: corner(f64::min),
+            north_east: corner(f64::max),
+            centroid: Origin::new(centroid(&vertices)),
+            vertices,
+        }
+    }
+
+    /// Arguments that it was given in.
+    pub fn argument_count(&self) -> usize {
+        1 + 2 * self.vertices.len()
+    }
+
+    /// How far a place is from the centroid, in metres, if it lies inside. O(vertices).
+    pub fn distance_to(&self, point: Point) -> Option<f64> {
+        self.contains(point)
+            .then(|| self.centroid.distance_to(point))
+    }
+
+    /// The even-odd rule: a ray from the place to the east crosses an odd number of edges.
+    fn contains(&self, point: Point) -> bool {
+        if !(self.south_west.longitude..=self.north_east.longitude).contains(&point.longitude) {
+            return false;
+        }
+        let edges = self.vertices.iter().skip(1).chain(&self.vertices[..1]);
+        let crossed = edges.zip(&self.vertices).filter(|(to, from)| {
+            (to.latitude > point.latitude) != (from.latitude > point.latitude) && {
+                let run = (from.longitude - to.longitude) * (point.latitude - to.latitude);
+                point.longitude < run / (from.latitude - to.latitude) + to.longitude
+            }
+        });
+        crossed.count() % 2 == 1
+    }
+
+    /// The smallest cells of which a few cover the bounding box.
+    pub fn cells(&self) -> Vec<Cell> {
+        let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
+        let is_few = |steps: &u32| {
+            let (low, high) = corners(*steps);
+            high.row - low.row < COVER_SPAN && high.column - low.column < COVER_SPAN
+        };
+        let steps = (1..=STEPS_MAX).rfind(is_few).unwrap_or(1);
+        let (low, high) = corners(steps);
+        let last = (1 << steps) - 1;
+        let cells = (low.row..=high.row.min(last)).flat_map(|row| {
+            (low.column..=high.column.min(last)).map(move |column| Cell { steps, column, row })
+        });
+        cells.collect()
+    }
+}
+
+/// The direction of the sum of the vertices as unit vectors.
+fn centroid(vertices: &[Point]) -> Point {
+    let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+    for vertex in vertices {
+        let (longitude, latitude) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
+        x += libm::cos(latitude) * libm::cos(longitude);
+        y += libm::cos(latitude) * libm::sin(longitude);
+        z += libm::sin(latitude);
+    }
+    Point {
+        longitude: libm::atan2(y, x).to_degrees(),
+        latitude: libm::atan2(z, (x * x + y * y).sqrt()).to_degrees(),
+    }
+}

@@ -1,0 +1,106 @@
+//! What cluster version 2 changed: a log of version 1 must replay to the replies that it had.
+
+use crate::catalog::{Catalog, version};
+use crate::rdb::seal;
+
+use super::grammar::with_args;
+use super::{Scene, render};
+
+const SYNTAX: &str = "-ERR syntax error";
+const LATEST: &str = ":9223372036854775807";
+
+fn run(scene: &mut Scene, line: &str) -> String {
+    render::reply(&scene.run_line(line))
+}
+
+#[test]
+fn new_options_are_refused_at_version_1() {
+    for (line, old) in [
+        ("SET s v IFNE x", SYNTAX),
+        ("SET s v IFDEQ 9555e8555c62dcfd", SYNTAX),
+        ("SET s v IFDNE 0000000000000000", SYNTAX),
+        ("SET s v IFEQ hello XX", SYNTAX),
+        ("SET s v IFEQ x IFEQ hello", SYNTAX),
+        ("BITCOUNT s 1", SYNTAX),
+        ("BITOP DIFF d s s", SYNTAX),
+        ("BITOP DIFF d s", SYNTAX),
+        ("BITOP DIFF1 d s s", SYNTAX),
+        ("BITOP ANDOR d s s", SYNTAX),
+        ("BITOP ONE d s", SYNTAX),
+        ("ZUNION 1 z AGGREGATE COUNT", SYNTAX),
+        ("ZINTERSTORE d 1 z AGGREGATE COUNT", SYNTAX),
+        ("HSCAN h 0 NOVALUES", SYNTAX),
+        ("ZSCAN z 0 NOSCORES", SYNTAX),
+        ("ZSCAN z 0 NOVALUES", SYNTAX),
+        ("SCAN 0 NOVALUES", SYNTAX),
+        ("HSETEX h XX FIELDS 1 f w", "-ERR unknown argument: XX"),
+        ("HSETEX n NX FIELDS 1 f w", "-ERR unknown argument: NX"),
+        ("GEOSEARCH z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX),
+        ("GEOSEARCHSTORE d z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX),
+    ] {
+        let [first, second] = [version::FIRST, version::SECOND].map(|version| {
+            let mut scene = Scene::at_version(version);
+            for line in ["SET s hello", "HSET h f v", "GEOADD z 1 1 a"] {
+                scene.run_line(line);
+            }
+            run(&mut scene, line)
+        });
+        assert_eq!(first, old, "{line}");
+        assert_ne!(second, old, "{line}");
+    }
+}
+
+#[test]
+fn old_options_work_at_version_1() {
+    let mut scene = Scene::at_version(version::FIRST);
+    for (line, expected) in [
+        ("SET s a NX EX 100", "+OK"),
+        ("SET s b IFEQ a GET KEEPTTL", "\"a\""),
+        ("SET s c XX IFEQ b", SYNTAX),
+        ("TTL s", ":100"),
+        ("HSETEX h FNX KEEPTTL FIELDS 1 f v", ":1"),
+        ("HSCAN h 0 MATCH novalues COUNT 5", "[\"0\", []]"),
+    ] {
+        assert_eq!(run(&mut scene, line), expected, "{line}");
+    }
+}
+
+fn restore(scene: &mut Scene, ttl: &str, content: &[u8]) -> String {
+    let mut payload = content.to_vec();
+    seal(&mut payload, 12);
+    let words: [&[u8]; 5] = [b"RESTORE", b"k", ttl.as_bytes(), &payload, b"REPLACE"];
+    render::reply(&with_args(&words, |args| scene.run(args)))
+}
+
+#[test]
+fn an_expiry_that_overflowed_at_version_1_reads_as_the_latest_afterwards() {
+    let (ttl, string) = (&LATEST[1..], b"\x00\x01v");
+    let mut scene = Scene::at_version(version::FIRST);
+    assert_eq!(restore(&mut scene, ttl, string), "+OK");
+    assert_eq!(run(&mut scene, "PEXPIRETIME k"), ":-9223370336854775809");
+    assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":0");
+    scene.catalog = Catalog::at_version(version::SECOND).into();
+    assert_eq!(run(&mut scene, "PEXPIRETIME k"), LATEST);
+    assert_eq!(run(&mut scene, "EXPIRE k 100 GT"), ":0");
+    assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":1");
+    let refused = "-ERR invalid expire time in 'restore' command";
+    assert_eq!(restore(&mut scene, ttl, string), refused);
+    assert_eq!(run(&mut scene, "TTL k"), ":100");
+    let longest = (i64::MAX as u64 - scene.now_ms).to_string();
+    assert_eq!(restore(&mut scene, &longest, string), "+OK");
+    assert_eq!(run(&mut scene, "PEXPIRETIME k"), LATEST);
+}
+
+#[test]
+fn a_field_expiry_that_overflows_is_refused_from_version_2() {
+    // A hash with field expiry: the earliest time, a count, then offset + 1, field and value.
+    let hash = [&[24][..], &u64::MAX.to_le_bytes(), b"\x01\x05\x01f\x01v"].concat();
+    let mut scene = Scene::at_version(version::FIRST);
+    assert_eq!(restore(&mut scene, "0", &hash), "+OK");
+    assert_eq!(run(&mut scene, "HPEXPIRETIME k FIELDS 1 f"), "[:-1]");
+    scene.catalog = Catalog::at_version(version::SECOND).into();
+    let time = run(&mut scene, "HPEXPIRETIME k FIELDS 1 f");
+    assert_eq!(time, format!("[{LATEST}]"));
+    assert_eq!(run(&mut scene, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
+    assert_eq!(restore(&mut scene, "0", &hash), "-ERR Bad data format");
+}

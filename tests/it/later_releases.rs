@@ -1,0 +1,121 @@
+//! What came with Redis 7.4, Redis 8 and Valkey 9, where a running node matters. Replies are compared in
+//! `tests/golden`.
+
+use crate::kit::{Server, Value, eventually, integer, ok, on_each};
+
+#[test]
+fn info_has_the_fields_of_redis_7_4() {
+    on_each(|server| {
+        let mut wire = server.wire();
+        let mut watchers = [server.wire(), server.wire(), server.wire()];
+        for (watcher, keys) in watchers.iter_mut().zip(["a b", "b c", "a"]) {
+            assert_eq!(watcher.run(&format!("WATCH {keys}")), ok());
+        }
+        assert_eq!(wire.info("watching_clients"), "3");
+        assert_eq!(wire.info("total_watched_keys"), "3");
+        assert!(watchers[0].run("CLIENT INFO").text().contains(" watch=2 "));
+        watchers[1].run("UNWATCH");
+        assert_eq!(wire.info("watching_clients"), "2");
+        assert_eq!(wire.info("total_watched_keys"), "2");
+
+        for key in ["a", "b", "c", "d"] {
+            wire.run(&format!("HSETEX {key} EX 1000 FIELDS 2 f 1 g 2"));
+        }
+        assert_eq!(wire.info("db0"), "keys=4,expires=0,avg_ttl=0,subexpiry=4");
+        wire.run("SET a text");
+        wire.run("HPERSIST b FIELDS 2 f g");
+        wire.run("HPEXPIRE c 1 FIELDS 2 f g");
+        eventually("the fields expire", || wire.info("expired_subkeys") == "2");
+        assert_eq!(wire.info("db0"), "keys=3,expires=0,avg_ttl=0,subexpiry=1");
+        wire.run("CONFIG RESETSTAT");
+        assert_eq!(wire.info("expired_subkeys"), "0");
+    });
+}
+
+#[test]
+fn clients_are_killed_by_age() {
+    let server = Server::start(2, &[]);
+    let (mut old, mut wire) = (server.wire(), server.wire());
+    old.run("PING");
+    wire.expect(&[
+        ("CLIENT KILL MAXAGE 1000", ":0"),
+        (
+            "CLIENT KILL MAXAGE 0",
+            "-ERR maxage should be greater than 0",
+        ),
+        (
+            "CLIENT KILL MAXAGE x",
+            "-ERR maxage is not an integer or out of range",
+        ),
+    ]);
+    eventually("it is old enough", || {
+        wire.run("CLIENT KILL MAXAGE 1") == integer(1)
+    });
+    old.expect_close();
+}
+
+/// Two writers race for the same keys with `NX`, and a reader never sees a mix.
+#[test]
+fn msetex_over_shards_is_atomic() {
+    let server = Server::start(5, &[]);
+    let keys = |round: usize| (0..8).map(move |key| format!("{round}:{key}"));
+    let wins: i64 = std::thread::scope(|scope| {
+        let writers = ["one", "two"].map(|value| {
+            let mut wire = server.wire();
+            scope.spawn(move || {
+                let write = |round| {
+                    let mut pairs: Vec<_> =
+                        keys(round).map(|key| format!("{key} {value}")).collect();
+                    pairs.rotate_left(usize::from(value == "two") * 3);
+                    wire.run(&format!("MSETEX 8 {} NX EX 1000", pairs.join(" ")))
+                        .int()
+                };
+                (0..100).map(write).sum::<i64>()
+            })
+        });
+        let mut reader = server.wire();
+        for round in 0..100 {
+            let read = format!("MGET {}", keys(round).collect::<Vec<_>>().join(" "));
+            eventually("the round is written", || {
+                let values = reader.run(&read);
+                let values = values.elements();
+                assert!(values.iter().all(|one| *one == values[0]), "{values:?}");
+                values[0] != Value::Nil
+            });
+        }
+        writers.map(|writer| writer.join().unwrap()).iter().sum()
+    });
+    assert_eq!(wins, 100);
+    assert!(
+        server
+            .wire()
+            .info("db0")
+            .starts_with("keys=800,expires=800,")
+    );
+}
+
+#[test]
+fn key_permissions_cover_the_new_commands() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    assert_eq!(
+        wire.run("ACL SETUSER u on nopass +@string %R~r* %W~w* ~all*"),
+        ok()
+    );
+    for (request, is_allowed) in [
+        ("MSETEX 2 w1 secret w2 secret EX 1", true),
+        ("MSETEX 2 w1 v r1 v", false),
+        ("DELEX w IFEQ v", true),
+        ("DELEX r", false),
+        ("DIGEST r", true),
+        ("DIGEST w", false),
+        ("INCREX all", true),
+        ("INCREX w", false),
+        ("INCREX r", false),
+        ("SET w v IFNE x", true),
+        ("SET w v IFNE x GET", false),
+    ] {
+        let verdict = wire.run(&format!("ACL DRYRUN u {request}"));
+        assert_eq!(verdict == ok(), is_allowed, "{request}: {verdict:?}");
+    }
+}

@@ -1,0 +1,79 @@
+//! Times at the limit of 64 bits, where a running node matters. Those of keys and fields are in
+//! `tests/golden/keys/extreme_times.txt`.
+
+use crate::kit::{Server, eventually, integer, ok, on_each, shown};
+
+const LATEST: &str = "9223372036854775807";
+
+#[test]
+fn a_timeout_that_overflows_is_refused() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    for command in [
+        "WAIT 1",
+        "WAITAOF 0 1",
+        "CLIENT PAUSE",
+        "BLPOP k",
+        "BZPOPMAX k",
+    ] {
+        wire.expect(&[(
+            &format!("{command} {LATEST}"),
+            "-ERR timeout is out of range",
+        )]);
+    }
+    let mut other = server.wire();
+    other.run("PING");
+    // 2^61 seconds are 0 ms in 64 bits.
+    for age in [LATEST, "2305843009213693952"] {
+        assert_eq!(wire.run(&format!("CLIENT KILL MAXAGE {age}")), integer(0));
+    }
+}
+
+#[test]
+fn the_longest_timeouts_do_not_end_early() {
+    on_each(|server| {
+        let (mut waiting, mut wire) = (server.wire(), server.wire());
+        let id = waiting.run("CLIENT ID").int();
+        for request in [
+            "BLPOP k 9223360000000000",
+            "BLMOVE k l LEFT LEFT 9223360000000000",
+            "BZMPOP 9223360000000000 1 k MIN",
+            "WAIT 1 9223360000000000000",
+            "WAITAOF 0 1 9223360000000000000",
+        ] {
+            waiting.send(format!("{request}\r\n"));
+            let unblock = format!("CLIENT UNBLOCK {id} ERROR");
+            eventually(request, || wire.run(&unblock) == integer(1));
+            assert!(waiting.reply().is_error("UNBLOCKED"), "{request}");
+        }
+        assert_eq!(wire.run("CLIENT PAUSE 9223360000000000000 WRITE"), ok());
+        waiting.send("SET k v\r\n");
+        eventually("the write waits", || wire.info("blocked_clients") == "1");
+        assert_eq!(wire.run("CLIENT UNPAUSE"), ok());
+        assert_eq!(waiting.reply(), ok());
+    });
+}
+
+#[test]
+fn the_latest_expiry_survives_a_checkpoint() {
+    on_each(|mut server| {
+        let mut wire = server.wire();
+        wire.run("SET k v");
+        let dump = wire.run("DUMP k");
+        let mut restore = |ttl: &str, options: &str| {
+            let mut words = vec![&b"RESTORE"[..], b"k", ttl.as_bytes(), dump.bytes()];
+            words.extend(options.split(' ').map(str::as_bytes));
+            shown(&wire.call(&words))
+        };
+        let refused = "-ERR invalid expire time in 'restore' command";
+        assert_eq!(restore(LATEST, "REPLACE"), refused);
+        assert_eq!(
+            restore(LATEST, &format!("REPLACE ABSTTL IDLETIME {LATEST}")),
+            "OK"
+        );
+        assert_eq!(wire.run("SAVE"), ok());
+        server.stop(libc::SIGTERM);
+        server.begin();
+        assert_eq!(server.wire().run("PEXPIRETIME k"), integer(i64::MAX));
+    });
+}
