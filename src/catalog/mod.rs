@@ -63,7 +63,7 @@ use crate::value::{Digest, EncodingLimits};
 pub use change::{Change, Row};
 pub use libraries::{Function, Library};
 pub use scripts::Script;
-pub use settings::Undeclared;
+pub use settings::{Undeclared, version_of_setting};
 pub use source::{Phase, Reached, Source};
 
 use libraries::Owners;

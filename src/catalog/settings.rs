@@ -3,6 +3,8 @@
 use crate::config::Eviction;
 use crate::value::EncodingLimits;
 
+use super::version;
+
 /// What the settings say.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Settings {
@@ -41,17 +43,17 @@ struct Setting {
 }
 
 macro_rules! number {
-    ($name:literal, $part:ident.$field:ident) => {
+    ($name:literal, $($field:ident).+) => {
         Setting {
             name: $name,
             read: |settings, text| {
                 let value = text.parse::<i64>();
                 if let Ok(value) = value {
-                    settings.$part.$field = value.try_into().unwrap_or_default();
+                    settings.$($field).+ = value.try_into().unwrap_or_default();
                 }
                 value.is_ok()
             },
-            shown: |settings| settings.$part.$field.to_string(),
+            shown: |settings| settings.$($field).+.to_string(),
         }
     };
 }
@@ -106,11 +108,24 @@ const SETTINGS: &[Setting] = &[
     number!("set-max-intset-entries", encodings.set_numbers),
     number!("set-max-listpack-entries", encodings.set_members),
     number!("set-max-listpack-value", encodings.set_bytes),
+    number!("stream-idmp-duration", encodings.stream_window.duration_s),
+    number!("stream-idmp-maxsize", encodings.stream_window.messages_max),
     number!("stream-node-max-bytes", encodings.stream_bytes),
     number!("stream-node-max-entries", encodings.stream_entries),
     number!("zset-max-listpack-entries", encodings.zset_members),
     number!("zset-max-listpack-value", encodings.zset_bytes),
 ];
+
+/// Settings that a node of cluster version 1 does not know. It would stop at such a row.
+const SINCE_SECOND: &[&str] = &["stream-idmp-duration", "stream-idmp-maxsize"];
+
+/// The cluster version from which a setting may be written to the catalog.
+pub fn version_of_setting(name: &str) -> u16 {
+    match SINCE_SECOND.contains(&name) {
+        true => version::SECOND,
+        false => version::FIRST,
+    }
+}
 
 /// Every setting with its value, as `CONFIG GET` shows it.
 pub(super) fn shown(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {

@@ -263,7 +263,7 @@ fn tokens(docs: &Fact) -> Vec<String> {
 
 #[test]
 fn data_types_have_every_command_and_option_of_redis_and_valkey() {
-    const GROUPS: &str = "string generic bitmap list set hash sorted-set geo hyperloglog";
+    const GROUPS: &str = "string generic bitmap list set hash sorted-set geo hyperloglog stream";
     let Some((quorate, servers)) = all_docs() else {
         return;
     };
@@ -290,11 +290,7 @@ fn other_commands_of_redis_and_valkey_are_reported_as_unsupported() {
     let Some((quorate, servers)) = all_docs() else {
         return;
     };
-    let is_stream = |docs: &Fact| docs.map()["group"].text() == "stream";
-    let theirs = servers
-        .iter()
-        .flatten()
-        .filter(|(_, docs)| !is_stream(docs));
+    let theirs = servers.iter().flatten();
     let lacking = theirs.filter(|(name, _)| !quorate.contains_key(*name));
     let mut names: Vec<&str> = lacking.map(|(name, _)| name.as_str()).collect();
     // Modules that the reference servers are built without.

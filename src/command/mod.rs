@@ -99,6 +99,7 @@ pub use scripting::KEEP;
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
 };
+pub use stream::as_client_commands;
 pub use string::keeps_ttl;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{

@@ -5,7 +5,7 @@
 //! | [`SAME`]: it does the same wherever the data are the same | the command as it is |
 //! | `SPOP`, `BLPOP` and the like, which find out what they take | what was taken |
 //! | on fields of a hash | the fields that it names, as they are then |
-//! | `XADD`, `XTRIM` | the id that the entry got, and how many are left |
+//! | `XADD`, `XTRIM` | the id that the entry got, how many are left, and what `DELREF` or `ACKED` did besides |
 //! | on groups of consumers | who has which entries then (`stream/passing.rs`) |
 //! | on whole databases, and on functions | the command as it is, once |
 //! | any other | each key that changed, as it is then: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
@@ -21,14 +21,14 @@
 
 use crate::keyspace::{Change, EntryRef, Event};
 use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{FUNCTIONS_VERSION, seal, unseal};
+use crate::rdb::{FUNCTIONS_VERSION, Form, seal, unseal};
 use crate::resp::{Args, Reply, parse_int};
 use crate::value::{Hash, SortedSet, Stream, ValueRef};
 
 use super::context::Context;
-use super::keys::dumped;
+use super::keys::dumped_as;
 use super::spec::{Combine, Group, Route, Spec};
-use super::stream::passing::{self as streams, Given};
+use super::stream::passing::{self as streams, Given, Trimming};
 
 /// Takes a command for a database.
 type Put<'p> = dyn FnMut(u8, &[&[u8]]) + 'p;
@@ -86,6 +86,9 @@ enum Way {
     Trimmed,
     Given,
     Released,
+    Nacked,
+    /// It changes nothing that Redis 7.0 has.
+    Untold,
     Whole,
     /// Of `__expire`: which fields of hashes were due.
     Due,
@@ -105,6 +108,8 @@ impl Way {
             "xtrim" => Way::Trimmed,
             "xautoclaim" | "xclaim" | "xreadgroup" => Way::Given,
             "xackdel" | "xdelex" => Way::Released,
+            "xnack" => Way::Nacked,
+            "xcfgset" | "xidmprecord" => Way::Untold,
             "__expire" => Way::Due,
             _ if spec.group == Group::Hash => Way::Fields,
             name if SAME.binary_search(&name).is_ok() => Way::Same,
@@ -121,6 +126,7 @@ pub(super) struct Passing {
     said: Vec<Vec<u8>>,
     /// The entries that it gave to a consumer.
     given: Given,
+    trimming: Trimming,
     /// Keys of hashes, each with the fields that were due.
     due: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
@@ -140,6 +146,12 @@ impl Passing {
             given: match spec.name {
                 "xreadgroup" => streams::gone(context, args),
                 _ => Given::new(),
+            },
+            trimming: match way {
+                Way::Added | Way::Trimmed => {
+                    Trimming::before(spec, context, args).unwrap_or_default()
+                }
+                _ => Trimming::default(),
             },
             due: match way {
                 Way::Due => due_fields(context, args),
@@ -205,11 +217,25 @@ impl Passing {
                 let entry = words(&[b"XADD", key], &self.said);
                 put(db, &entry.into_iter().chain(fields).collect::<Vec<_>>());
                 let is_trimmed = |change: &Change| change.event == Event::Besides("xtrim");
-                if changes.iter().any(is_trimmed) {
-                    tell_length(key, stream(), &mut |words| put(db, words));
+                if let Some(stream) = stream().filter(|_| changes.iter().any(is_trimmed)) {
+                    let added = self.said.first().map(Vec::as_slice);
+                    self.trimming
+                        .tell(key, stream, added, &mut |words| put(db, words));
                 }
             }
-            Way::Trimmed => tell_length(key, stream(), &mut |words| put(db, words)),
+            Way::Trimmed => {
+                if let Some(stream) = stream() {
+                    self.trimming
+                        .tell(key, stream, None, &mut |words| put(db, words));
+                }
+            }
+            Way::Nacked => {
+                let tell = |stream| streams::tell_nacked(stream, args, &mut |words| put(db, words));
+                if !stream().is_some_and(tell) {
+                    tell_keys(context, changes, put);
+                }
+            }
+            Way::Untold => {}
             Way::Released => {
                 if let Some(stream) = stream() {
                     streams::tell_released(spec, stream, args, &mut |words| put(db, words));
@@ -322,7 +348,7 @@ fn tell_keys(context: &Context<'_>, changes: &[Change], put: &mut Put<'_>) {
             // A Redis does not know the types of an application.
             None if matches!(entry.value(), ValueRef::Own(_)) => put(db, &[b"DEL", key]),
             None => {
-                let value = dumped(entry.value());
+                let value = dumped_as(entry.value(), Form::Replica);
                 put(db, &[b"RESTORE", key, at, &value, b"REPLACE", b"ABSTTL"]);
             }
         }
@@ -372,12 +398,6 @@ fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
         }
     };
     args.iter_from(first).step_by(step).take(count).collect()
-}
-
-/// Tells how many entries a stream was cut to: those that go are the oldest.
-fn tell_length(key: &[u8], stream: Option<&Stream>, put: &mut dyn FnMut(&[&[u8]])) {
-    let length = stream.map_or(0, Stream::len).to_string();
-    put(&[b"XTRIM", key, b"MAXLEN", length.as_bytes()]);
 }
 
 /// The fields of hashes that are due, of the keys that a command names.

@@ -327,6 +327,13 @@ impl<'g> EntryMut<'g> {
         ValueMut::new(self)
     }
 
+    /// As [`EntryMut::change`], but the outlet is not told: for a counter that is no part of the data.
+    pub fn change_statistics<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+        self.read::<K>()?;
+        self.stamp();
+        ValueMut::new(self)
+    }
+
     /// As [`EntryMut::change`], of a string.
     #[inline]
     pub fn change_string(mut self) -> Option<StringMut<'g>> {
@@ -337,6 +344,13 @@ impl<'g> EntryMut<'g> {
 
     #[inline]
     fn mark(&mut self) {
+        self.stamp();
+        let key = self.entry.look().key();
+        self.outlet.note(Event::Written, self.db, key);
+    }
+
+    #[inline]
+    fn stamp(&mut self) {
         if let Some(capture) = &mut self.capture {
             capture.before_change(self.hash, self.entry.look());
         }
@@ -345,8 +359,6 @@ impl<'g> EntryMut<'g> {
         let accesses = &mut self.accesses;
         let grown = accesses.stamp(&mut self.entry, self.version, self.now_ms);
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
-        let key = self.entry.look().key();
-        self.outlet.note(Event::Written, self.db, key);
     }
 }
 

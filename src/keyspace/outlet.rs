@@ -9,7 +9,7 @@
 //! Invariants
 //! - Each key whose value, expiry or presence changes is named, and no other; the events are in the
 //!   order in which they happened. Several changes of a key in a row are one `Created` or `Written`.
-//!   `LPOP` of the last element is `Written`, then `Removed`.
+//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate names no key.
 //! - What changes more keys than its arguments name is one event of the whole database, on each shard
 //!   for its part. So what is noted is bounded by the length of the command.
 //! - Where nothing is asked for, nothing is kept.

@@ -281,6 +281,10 @@ pub const FREED_HERE_MAX: usize = 1024;
 pub const STREAM_BLOCK_BYTES_MAX: usize = 64 * 1024;
 pub const STREAM_BLOCK_ENTRIES_MAX: usize = 1024;
 
+/// The longest and the largest idempotency window of a stream, for each producer, as in Redis.
+pub const STREAM_IDMP_DURATION_S_MAX: u32 = 86_400;
+pub const STREAM_IDMP_MESSAGES_MAX: u32 = 10_000;
+
 /// Largest entry of a stream in bytes, all fields and values together, as Redis.
 pub const STREAM_ENTRY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 

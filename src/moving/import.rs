@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::backup::{self, Place};
 use crate::clock;
-use crate::command::resolve;
+use crate::command::{as_client_commands, resolve};
 use crate::config::Durability;
 use crate::embed::Node;
 use crate::follow::append;
@@ -457,6 +457,11 @@ impl Import {
                 self.filtered += 1;
                 return Ok(());
             }
+        }
+        if let Some(commands) = as_client_commands(args) {
+            return commands
+                .iter()
+                .try_for_each(|words| self.pipeline.push(words));
         }
         let words: Vec<&[u8]> = args.iter_from(0).collect();
         match postponed(&words, clock::now_ms()) {

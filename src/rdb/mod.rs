@@ -16,7 +16,8 @@
 //! What is read: every version of Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and of Valkey up to 9.2
 //! ([`VALKEY_VERSION_MAX`]). From version 12 on the two give the same numbers to different kinds. What is
 //! written: kinds that every Redis and Valkey since 5 knows, as version [`WRITTEN_VERSION`]. Only hashes with
-//! fields that expire have a kind of Redis 7.4, and functions a version of Redis 7.0.
+//! fields that expire have a kind of Redis 7.4, streams with idempotent producers or released entries one of
+//! Redis 8.8, and functions a version of Redis 7.0.
 //!
 //! Invariants
 //! - Whatever bytes come, an error says where they go wrong, and no more memory is taken than they account
@@ -48,7 +49,7 @@ pub use kinds::Dialect;
 pub use own::why_not_own;
 pub use reader::{Reader, put_length, put_string};
 pub use source::Damage;
-pub use value::read_value;
+pub use value::{read_value, read_value_under};
 pub use write::{Form, write_value};
 pub use writer::FileWriter;
 
@@ -68,6 +69,9 @@ pub const FUNCTIONS_VERSION: u16 = 10;
 /// The version of a hash with fields that expire: that of Redis 7.4.
 const EXPIRING_FIELDS_VERSION: u16 = 12;
 
+/// The version of a stream with idempotent producers or released entries: that of Redis 8.8.
+const FULL_STREAM_VERSION: u16 = 14;
+
 /// How many times as long compressed strings may be once they are not.
 const INFLATION_MAX: usize = 16;
 
@@ -85,6 +89,7 @@ pub fn seal(payload: &mut Vec<u8>, version: u16) {
 pub fn version_of(payload: &[u8]) -> u16 {
     match payload.first() {
         Some(kind) if *kind == write::HASH_METADATA => EXPIRING_FIELDS_VERSION,
+        Some(kind) if *kind == write::FULL_STREAM => FULL_STREAM_VERSION,
         _ => WRITTEN_VERSION,
     }
 }

@@ -7,8 +7,12 @@
 //! | values; or count of fields, each with its value | |
 //! | count of this entry's elements | |
 
+use crate::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::resp::parse_int;
-use crate::value::{EncodingLimits, Group, Kind, Stream, StreamId, Value};
+use crate::value::{
+    EncodingLimits, Group, Idempotency, IdempotencyWindow, Kind, Stream, StreamId, StreamRules,
+    Value,
+};
 
 use super::packed::listpack;
 use super::reader::Reader;
@@ -29,12 +33,17 @@ pub enum Layout {
     Released,
 }
 
-/// Who has what was released: here, all that is pending is with somebody.
+/// The consumer that gets released entries under [`StreamRules::V1`], where every pending entry has one.
 const RELEASED: &[u8] = b"released";
 
 /// The stream that follows. `None`, here and below: the bytes make no sense.
-pub fn stream(from: &mut Reader<'_>, layout: Layout, limits: &EncodingLimits) -> Option<Value> {
-    let (mut stream, bytes_max) = (Stream::default(), from.room());
+pub fn stream(
+    from: &mut Reader<'_>,
+    layout: Layout,
+    limits: &EncodingLimits,
+    rules: StreamRules,
+) -> Option<Value> {
+    let (mut stream, bytes_max) = (Stream::new(limits), from.room());
     for _ in 0..from.count()? {
         let first = id(from.string()?.try_into().ok()?);
         let mut elements = Strings::default();
@@ -55,31 +64,44 @@ pub fn stream(from: &mut Reader<'_>, layout: Layout, limits: &EncodingLimits) ->
     stream.set_ids(last_id, Some(max_deleted_id), Some(added));
     for _ in 0..from.count()? {
         let name = from.string()?;
-        let group = group(from, layout)?;
+        let mut group = group(from, layout, rules)?;
+        if layout == Layout::Entries && rules == StreamRules::V2 {
+            group.entries_read = stream.added_up_to(group.last_id, rules);
+        }
         if stream.group(&name).is_some() {
             return None;
         }
         stream.put_group(&name, group);
     }
     if layout >= Layout::Idempotent {
-        skip_producers(from)?;
+        let idempotency = idempotency(from)?;
+        if rules == StreamRules::V2 {
+            stream.set_idempotency(idempotency);
+        }
     }
     Some(stream.into_value())
 }
 
-/// Which messages of whom came already: nothing here asks for it.
-fn skip_producers(from: &mut Reader<'_>) -> Option<()> {
-    let skip =
-        |from: &mut Reader<'_>, count: usize| (0..count).try_for_each(|_| from.count().map(drop));
-    skip(from, 2)?;
+/// The idempotency window, each producer's messages, and two counters.
+fn idempotency(from: &mut Reader<'_>) -> Option<Idempotency> {
+    let mut setting = |max: u32| Some(from.count()?.clamp(1, max as usize) as u32);
+    let mut idempotency = Idempotency::new(IdempotencyWindow {
+        duration_s: setting(STREAM_IDMP_DURATION_S_MAX)?,
+        messages_max: setting(STREAM_IDMP_MESSAGES_MAX)?,
+    });
     for _ in 0..from.count()? {
-        from.string()?;
+        let producer = from.string()?;
         for _ in 0..from.count()? {
-            from.string()?;
-            skip(from, 2)?;
+            let (iid, id) = (from.string()?, numbers(from)?);
+            // No command can name such a producer.
+            if !producer.is_empty() {
+                idempotency.record(&producer, &iid, id);
+            }
         }
     }
-    skip(from, 2)
+    idempotency.added = from.count()? as u64;
+    idempotency.duplicates = from.count()? as u64;
+    Some(idempotency)
 }
 
 /// Appends the entries of a listpack that begins at the id `first`. Names that entries share may be long, so the
@@ -125,7 +147,7 @@ fn entries<'e>(
     elements.next().is_none().then_some(())
 }
 
-fn group(from: &mut Reader<'_>, layout: Layout) -> Option<Group> {
+fn group(from: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Group> {
     let last_id = numbers(from)?;
     let mut entries_read = None;
     if layout >= Layout::Counts {
@@ -134,10 +156,10 @@ fn group(from: &mut Reader<'_>, layout: Layout) -> Option<Group> {
         entries_read = i64::try_from(read).ok().map(|_| read);
     }
     let mut group = Group::new(last_id, entries_read);
-    let mut pending: Vec<(StreamId, u64, u32)> = Vec::new();
+    let mut pending: Vec<(StreamId, u64, u64)> = Vec::new();
     for _ in 0..from.count()? {
         let (id, delivered_ms) = (id(from.array()?), u64::from_le_bytes(from.array()?));
-        let deliveries = u32::try_from(from.count()?).unwrap_or(u32::MAX);
+        let deliveries = rules.capped(from.count()? as u64);
         if pending.last().is_some_and(|last| last.0 >= id) {
             return None;
         }
@@ -169,11 +191,22 @@ fn group(from: &mut Reader<'_>, layout: Layout) -> Option<Group> {
     }
     if layout >= Layout::Released {
         for _ in 0..from.count()? {
-            from.array::<16>()?;
+            let id = id(from.array()?);
+            let found = pending.binary_search_by_key(&id, |pending| pending.0);
+            if let Ok(at) = found
+                && rules == StreamRules::V2
+                && group.pending_at(id).is_none()
+            {
+                group.release(id, pending[at].2);
+            }
         }
-        for (id, delivered_ms, deliveries) in &pending {
-            if group.pending_at(*id).is_none() {
-                group.give(RELEASED, *id, *delivered_ms, *deliveries, *delivered_ms);
+        for (id, delivered_ms, deliveries) in pending.iter().copied() {
+            match (group.pending_at(id), rules) {
+                (Some(_), _) => {}
+                (None, StreamRules::V1) => {
+                    group.give(RELEASED, id, delivered_ms, deliveries, delivered_ms)
+                }
+                (None, StreamRules::V2) => group.release(id, deliveries),
             }
         }
     }
@@ -227,7 +260,12 @@ mod tests {
         }
         let read = |room| {
             let mut from = Reader::new(&content, room);
-            stream(&mut from, Layout::Entries, &EncodingLimits::default())
+            stream(
+                &mut from,
+                Layout::Entries,
+                &EncodingLimits::default(),
+                StreamRules::V2,
+            )
         };
         assert!(read(1 << 20).is_some());
         assert!(read(100_000).is_none());

@@ -2,7 +2,7 @@
 
 use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{parse_double, parse_int};
-use crate::value::{EncodingLimits, Hash, Kind, List, Set, SortedSet, Text, Value};
+use crate::value::{EncodingLimits, Hash, Kind, List, Set, SortedSet, StreamRules, Text, Value};
 
 use super::INFLATION_MAX;
 use super::kinds::Dialect;
@@ -15,6 +15,16 @@ use super::strings::Strings;
 /// The value that is all of a payload's content. `None` where the bytes make no sense, or are of a kind that is
 /// not taken.
 pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> Option<Value> {
+    read_value_under(content, dialect, limits, StreamRules::V2)
+}
+
+/// As [`read_value`], for a logged command: a stream is read by the rules of its cluster version.
+pub fn read_value_under(
+    content: &[u8],
+    dialect: Dialect,
+    limits: &EncodingLimits,
+    rules: StreamRules,
+) -> Option<Value> {
     let inflated_max = BULK_BYTES_MAX + content.len().saturating_mul(INFLATION_MAX);
     let mut reader = Reader::new(content, inflated_max);
     let from = &mut reader;
@@ -32,13 +42,13 @@ pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> 
         (12, _) => sorted_set(&packed(from, ziplist)?, limits)?,
         (13, _) => hash(&packed(from, ziplist)?, limits)?,
         (14, _) => list(&nodes(from, old_node)?, limits),
-        (15, _) => stream(from, Layout::Entries, limits)?,
+        (15, _) => stream(from, Layout::Entries, limits, rules)?,
         (16, _) => hash(&packed(from, listpack)?, limits)?,
         (17, _) => sorted_set(&packed(from, listpack)?, limits)?,
         (18, _) => list(&nodes(from, node)?, limits),
-        (19, _) => stream(from, Layout::Counts, limits)?,
+        (19, _) => stream(from, Layout::Counts, limits, rules)?,
         (20, _) => set(&packed(from, listpack)?, limits)?,
-        (21, _) => stream(from, Layout::Activity, limits)?,
+        (21, _) => stream(from, Layout::Activity, limits, rules)?,
         (22, Dialect::Valkey) => expiring(from, limits, |from| {
             let (field, value) = (from.string()?, from.string()?);
             let at_ms = i64::from_le_bytes(from.array()?);
@@ -61,8 +71,8 @@ pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> 
             from.array::<8>()?;
             expiring_listpack(from, limits)?
         }
-        (26, Dialect::Redis) => stream(from, Layout::Idempotent, limits)?,
-        (27, Dialect::Redis) => stream(from, Layout::Released, limits)?,
+        (26, Dialect::Redis) => stream(from, Layout::Idempotent, limits, rules)?,
+        (27, Dialect::Redis) => stream(from, Layout::Released, limits, rules)?,
         (29, Dialect::Redis) => templated(&plain(from, 1)?, &packed(from, listpack)?, limits)?,
         _ => return None,
     };

@@ -2,7 +2,10 @@
 
 use std::ops::{Deref, DerefMut};
 
-use crate::value::{Group, Hash, Member, Stream, StreamEntry, StreamId, StringRef, ValueRef};
+use crate::value::{
+    Group, Hash, Idempotency, IdempotencyWindow, Member, Stream, StreamEntry, StreamId, StringRef,
+    ValueRef,
+};
 
 use super::lzf::Packer;
 use super::own::{MODULE, write_own};
@@ -16,6 +19,9 @@ const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
 const STREAM: u8 = 15;
 const EXACT_STREAM: u8 = 21;
+
+/// A stream with idempotent producers or released entries, as Redis 8.8 has it: no older kind holds both.
+pub(super) const FULL_STREAM: u8 = 27;
 
 /// A hash of which fields expire, as Redis 7.4 has it: no older kind could say so.
 pub(super) const HASH_METADATA: u8 = 24;
@@ -44,6 +50,9 @@ pub enum Form {
     Plain,
     /// For this server, and Redis since 7.2.
     Exact,
+    /// As [`Form::Plain`], for a replica of any version: a stream loses its idempotent producers, and its released
+    /// entries belong to the consumer with the empty name. The other forms keep both, in a kind of Redis 8.8.
+    Replica,
 }
 
 /// What a value is appended to.
@@ -110,10 +119,17 @@ pub(super) fn kind_of(value: ValueRef<'_>, form: Form) -> u8 {
         ValueRef::Hash(_) => HASH,
         ValueRef::SortedSet(_) => SORTED_SET,
         ValueRef::Own(_) => MODULE,
-        ValueRef::Stream(_) => match form {
-            Form::Plain => STREAM,
-            Form::Exact => EXACT_STREAM,
-        },
+        ValueRef::Stream(stream) => kind_of_stream(stream, form),
+    }
+}
+
+fn kind_of_stream(stream: &Stream, form: Form) -> u8 {
+    let has_released = |(_, group): (&[u8], &Group)| group.released().next().is_some();
+    match form {
+        Form::Replica => STREAM,
+        _ if stream.idempotency().is_some() || stream.groups().any(has_released) => FULL_STREAM,
+        Form::Plain => STREAM,
+        Form::Exact => EXACT_STREAM,
     }
 }
 
@@ -170,7 +186,7 @@ fn write_hash(hash: &Hash, out: &mut Out<'_>) {
 }
 
 fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
-    let is_exact = form == Form::Exact;
+    let kind = kind_of_stream(stream, form);
     let (mut nodes, mut count) = (Vec::new(), 0);
     let mut entries = stream.range(StreamId::MIN, StreamId::MAX).peekable();
     while entries.peek().is_some() {
@@ -185,7 +201,7 @@ fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
     out.append(&mut nodes);
     put_length(stream.len() as u64, out);
     put_id(stream.last_id(), out);
-    if is_exact {
+    if kind >= EXACT_STREAM {
         put_id(stream.first().map_or(StreamId::MIN, |first| first.id), out);
         put_id(stream.max_deleted_id(), out);
         put_length(stream.entries_added(), out);
@@ -193,8 +209,29 @@ fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
     put_length(stream.groups().len() as u64, out);
     for (name, group) in stream.groups() {
         out.string(name);
-        write_group(group, is_exact, out);
+        write_group(group, kind, out);
     }
+    if kind == FULL_STREAM {
+        let default = Idempotency::new(IdempotencyWindow::DEFAULT);
+        write_idempotency(stream.idempotency().unwrap_or(&default), out);
+    }
+}
+
+fn write_idempotency(idempotency: &Idempotency, out: &mut Out<'_>) {
+    let window = idempotency.window();
+    put_length(window.duration_s.into(), out);
+    put_length(window.messages_max.into(), out);
+    put_length(idempotency.producers().len() as u64, out);
+    for (producer, messages) in idempotency.producers() {
+        out.string(producer);
+        put_length(messages.len() as u64, out);
+        for (iid, id) in messages {
+            out.string(iid);
+            put_id(id, out);
+        }
+    }
+    put_length(idempotency.added, out);
+    put_length(idempotency.duplicates, out);
 }
 
 /// Appends the next entries, as `stream.rs` says. What the first is made of is said once.
@@ -245,7 +282,8 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
     out.string(&listpack.finish());
 }
 
-fn write_group(group: &Group, is_exact: bool, out: &mut Out<'_>) {
+fn write_group(group: &Group, kind: u8, out: &mut Out<'_>) {
+    let is_exact = kind >= EXACT_STREAM;
     put_id(group.last_id, out);
     if is_exact {
         // As -1 it is unknown.
@@ -255,21 +293,40 @@ fn write_group(group: &Group, is_exact: bool, out: &mut Out<'_>) {
     for pending in group.pending_from(StreamId::MIN) {
         put_raw_id(pending.id, out);
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
-        put_length(u64::from(pending.deliveries), out);
+        put_length(pending.deliveries, out);
     }
-    put_length(group.consumer_count() as u64, out);
+    // In older kinds every pending entry has a consumer.
+    let orphans = match kind {
+        FULL_STREAM => Vec::new(),
+        _ => group.released().collect(),
+    };
+    let needs_owner = !orphans.is_empty() && group.consumer(b"").is_none();
+    put_length(group.consumer_count() as u64 + u64::from(needs_owner), out);
+    let mut put_consumer =
+        |name: &[u8], seen_ms: u64, active_ms: Option<u64>, mut ids: Vec<StreamId>| {
+            out.string(name);
+            out.extend_from_slice(&seen_ms.to_le_bytes());
+            if is_exact {
+                // As -1 it never was.
+                out.extend_from_slice(&active_ms.unwrap_or(u64::MAX).to_le_bytes());
+            }
+            if name.is_empty() {
+                ids.extend(&orphans);
+            }
+            put_length(ids.len() as u64, out);
+            ids.into_iter().for_each(|id| put_raw_id(id, out));
+        };
+    if needs_owner {
+        put_consumer(b"", 0, None, Vec::new());
+    }
     for consumer in group.consumers() {
-        out.string(&consumer.name);
-        out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-        if is_exact {
-            // As -1 it never was.
-            let active_ms = consumer.active_ms.unwrap_or(u64::MAX);
-            out.extend_from_slice(&active_ms.to_le_bytes());
-        }
-        put_length(consumer.pending() as u64, out);
-        for pending in group.pending_with(consumer, StreamId::MIN) {
-            put_raw_id(pending.id, out);
-        }
+        let pending = group.pending_with(consumer, StreamId::MIN);
+        let ids = pending.map(|pending| pending.id).collect();
+        put_consumer(&consumer.name, consumer.seen_ms, consumer.active_ms, ids);
+    }
+    if kind == FULL_STREAM {
+        put_length(group.released().len() as u64, out);
+        group.released().for_each(|id| put_raw_id(id, out));
     }
 }
 

@@ -4,6 +4,8 @@
 //! name that the collection keeps: `OBJECT ENCODING` tells it, and scans of a small one give all of it at
 //! once, as there.
 
+use super::IdempotencyWindow;
+
 /// Limits of small forms, by the settings that they come from. A collection beyond one has the large
 /// form, and only a list ever goes back. A stream consists of blocks whatever its size; their limits are
 /// here as well.
@@ -29,6 +31,8 @@ pub struct EncodingLimits {
     pub stream_entries: usize,
     /// `stream-node-max-bytes`: the same.
     pub stream_bytes: usize,
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`: of a new stream.
+    pub stream_window: IdempotencyWindow,
     /// `hll-sparse-max-bytes`: of a HyperLogLog, which is a string with two forms of its own.
     pub hll_sparse_bytes: usize,
 }
@@ -47,6 +51,7 @@ impl Default for EncodingLimits {
             list_size: -2,
             stream_entries: 100,
             stream_bytes: 4096,
+            stream_window: IdempotencyWindow::DEFAULT,
             hll_sparse_bytes: 3000,
         }
     }
@@ -71,6 +76,7 @@ impl EncodingLimits {
         list_size: i64::MAX,
         stream_entries: 0,
         stream_bytes: 0,
+        stream_window: IdempotencyWindow::DEFAULT,
         hll_sparse_bytes: 0,
     };
 

@@ -3,7 +3,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | kind: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 an application's |
+//! | 1 | kind: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 an application's, 7 stream with idempotent producers |
 //! | .. | content of the kind; every count and length is a 32-bit little-endian number |
 //!
 //! A string is a length-prefixed field. Lists, sets, hashes and sorted sets begin with a byte that says
@@ -17,6 +17,11 @@
 //! name as a field: last id, entries read (8 bytes, all ones where that is unknown), counts of consumers and of
 //! pending entries; of a consumer its name, when it was seen and when it was active (8 bytes, all ones for
 //! never); of a pending entry its id, when it was delivered (8 bytes), how often, and the place of its consumer.
+//!
+//! From cluster version 2 on, the place `0x7FFF_FFFF` marks a released entry, which has its number in the order of
+//! release instead of a time; and where the top bit of a place is set, the delivery count follows in 8 bytes. Kind 7
+//! is a stream followed by its idempotency window (seconds, messages), the counts of added and of duplicate messages
+//! (8 bytes each), and a count of messages. Each is its producer (empty: as before), its iid, and its entry's id.
 //!
 //! An application's value is its type's name and its content, each a field, with the version of 4 bytes between.
 //!
@@ -32,6 +37,7 @@ const HASH: u8 = 3;
 const SORTED_SET: u8 = 4;
 const STREAM: u8 = 5;
 const OWN: u8 = 6;
+const IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
     /// Appends the value's image to `out`. O(size of the value).
@@ -58,7 +64,7 @@ impl ValueRef<'_> {
                 set.write_image(out);
             }
             ValueRef::Stream(stream) => {
-                out.push(STREAM);
+                out.push(stream.idempotency().map_or(STREAM, |_| IDEMPOTENT_STREAM));
                 stream.write_image(out);
             }
             ValueRef::Own(own) => {
@@ -97,6 +103,7 @@ impl Value {
             HASH => Hash::read_image(reader).map(Kind::into_value),
             SORTED_SET => SortedSet::read_image(reader).map(Kind::into_value),
             STREAM => Stream::read_image(reader).map(Kind::into_value),
+            IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(Kind::into_value),
             OWN => Own::read_image(reader).map(Kind::into_value),
             _ => Err(ImageError("unknown kind")),
         }

@@ -47,7 +47,8 @@ pub use member::Member;
 pub use own::{Own, OwnType};
 pub use set::Set;
 pub use stream::{
-    Claim, Claimed, Consumer, Cut, Group, Pending, Stream, StreamEntry, StreamId, Trim, TrimTo,
+    Claim, Claimed, Consumer, Cut, Group, Idempotency, IdempotencyWindow, Pending, References,
+    Stream, StreamEntry, StreamId, StreamRules, Trim, TrimTo,
 };
 pub use text::Text;
 pub use view::{StringRef, Structure, Type, ValueRef};

@@ -45,6 +45,7 @@ mod secured;
 mod service;
 mod settings;
 mod sort;
+mod streams;
 mod time_limits;
 mod tracking;
 mod transactions;

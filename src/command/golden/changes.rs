@@ -12,6 +12,7 @@ use super::grammar::{
 };
 use super::later::{REDIS_8, VALKEY_9};
 use super::passing::Replica;
+use super::streams::{REFERENCES, WINDOWS};
 use super::{Scene, keyspaces};
 
 /// Write commands that the other vocabularies leave out.
@@ -184,6 +185,8 @@ fn every_write_tells_what_it_changed() {
         REDIS_8,
         VALKEY_9,
         REST,
+        REFERENCES,
+        WINDOWS,
     ];
     let all = all.concat();
     let collections = all[STRINGS.len()..].iter().copied();

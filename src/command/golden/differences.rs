@@ -1,6 +1,6 @@
 //! Known differences from a reference server, read from `tests/differences/`.
 //!
-//! `docs/testing.md` has the format. Redis 7 has no list, so nothing is excused against it.
+//! `docs/testing.md` has the format.
 
 use std::path::Path;
 
@@ -14,7 +14,6 @@ enum Rule {
 }
 
 /// Rules, each with the pattern of the commands that it applies to.
-#[derive(Default)]
 pub struct Differences(Vec<(String, Rule)>);
 
 impl Differences {
@@ -148,6 +147,9 @@ const WITNESSES: &[(&str, &str)] = &[
     ("redis-8", "HSETEX h NX FIELDS 1 f v"),
     ("redis-8", "GEOSEARCH g BYPOLYGON 3 0 0 5 0 0 5"),
     ("redis-8", "SET s 1; INCREX s BYFLOAT 0x10"),
+    ("redis-8", "XADD s 1 a 1; XINFO STREAM s"),
+    ("redis-8", "XADD s 1 a 1; XCFGSET s IDMP-MAXSIZE 1; XGROUP CREATE s g 0; XINFO STREAM s FULL"),
+    ("valkey-9", "XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD 9; XINFO GROUPS s"),
     ("valkey-9", "RPUSH l \"\"; SORT l"),
     ("valkey-9", "SET k 0123456789012345678901234567890123456789abcde; OBJECT ENCODING k"),
     ("valkey-9", "GETEX k EX 0"),
@@ -196,8 +198,7 @@ fn listed_differences_in_replies_exist() {
             let mut replies = replies.iter();
             let is_shown =
                 replies.any(|(line, [ours, theirs])| rule.agree(line, ours, theirs, str::eq));
-            let is_checked =
-                is_command && !subject.starts_with("EVAL") && !subject.starts_with('X');
+            let is_checked = is_command && !subject.starts_with("EVAL");
             assert!(is_shown || !is_checked, "{server}: nothing shows {subject}");
         }
     }

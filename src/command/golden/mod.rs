@@ -26,6 +26,7 @@ mod passing;
 mod propagation;
 pub(crate) mod redis;
 mod render;
+pub(crate) mod streams;
 mod versions;
 
 use std::fs;

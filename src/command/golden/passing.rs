@@ -114,7 +114,9 @@ pub fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             }
             for (name, group) in stream.groups() {
                 texts.push(pair(name, &id(group.last_id)));
-                texts.extend(group.consumers().map(|one| pair(name, &one.name)));
+                // A replica gives released entries to the consumer with the empty name.
+                let named = group.consumers().filter(|one| !one.name.is_empty());
+                texts.extend(named.map(|one| pair(name, &one.name)));
                 for one in group.pending_from(StreamId::MIN) {
                     let what = format!("{:?} {} {}", one.id, one.delivered_ms, one.deliveries);
                     texts.push(pair(group.consumer_of(one), what.as_bytes()));

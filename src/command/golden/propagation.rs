@@ -13,6 +13,7 @@ use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, dr
 use super::later::{REDIS_8, VALKEY_9};
 use super::passing::texts;
 use super::redis::Redis;
+use super::streams::{REFERENCES, WINDOWS};
 use super::{Scene, changes, fuzz, render};
 
 /// Sorted sets whose order by score, by member and by insertion all differ.
@@ -109,6 +110,7 @@ fn redis_holds_the_same_after_each_propagated_command() {
         SKETCHES,
         PLACES,
         &rest,
+        &[REFERENCES, WINDOWS].concat(),
     ];
     let mut differing = BTreeMap::new();
     for seed in 0..fuzz::rounds() {

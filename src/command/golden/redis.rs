@@ -89,7 +89,7 @@ impl Redis {
         } else if self.is("valkey", 9) {
             Differences::of("valkey-9")
         } else {
-            Differences::default()
+            Differences::of("redis-7")
         }
     }
 

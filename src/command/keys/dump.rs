@@ -3,14 +3,15 @@
 use crate::catalog::version;
 use crate::legacy;
 use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{Form, read_value, seal, unseal, version_of, why_not_own, write_value};
+use crate::rdb::{Form, read_value_under, seal, unseal, version_of, why_not_own, write_value};
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{EncodingLimits, ImageReader, Value, ValueRef};
+use crate::value::{ImageReader, Value, ValueRef};
 
 use super::super::context::Context;
 use super::super::expiry::invalid_time;
 use super::super::mutation;
 use super::super::spec::Outcome;
+use super::super::stream;
 
 const BAD_FOOTER: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
 const BAD_FORMAT: Error = Error::fixed("ERR Bad data format");
@@ -24,16 +25,22 @@ pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 
 /// A value as `DUMP` gives it.
 pub fn dumped(value: ValueRef<'_>) -> Vec<u8> {
+    dumped_as(value, Form::Plain)
+}
+
+/// The same in another form.
+pub fn dumped_as(value: ValueRef<'_>, form: Form) -> Vec<u8> {
     let mut dump = Vec::new();
-    write_value(value, Form::Plain, &mut dump);
+    write_value(value, form, &mut dump);
     let version = version_of(&dump);
     seal(&mut dump, version);
     dump
 }
 
-fn undump(dump: &[u8], limits: &EncodingLimits) -> Result<Value, Error> {
+fn undump(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
     let (content, dialect) = unseal(dump).ok_or(BAD_FOOTER)?;
-    let value = read_value(content, dialect, limits);
+    let limits = context.catalog.encodings();
+    let value = read_value_under(content, dialect, limits, stream::rules(context));
     value.ok_or_else(|| match why_not_own(content) {
         Some(why) => Error::new(format!("ERR {why}")),
         None => BAD_FORMAT,
@@ -122,7 +129,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         u64::try_from(ttl_ms).map_err(|_| Error::fixed("ERR Invalid TTL value, must be >= 0"))?;
     let value = match context.is_legacy {
         true => undump_legacy(args.get(3))?,
-        false => undump(args.get(3), context.catalog.encodings())?,
+        false => undump(args.get(3), context)?,
     };
     let expires_at_ms = match ttl_ms {
         0 => 0,

@@ -17,7 +17,7 @@ mod scan;
 mod sort;
 mod specs;
 
-pub(super) use dump::{dumped, write_restore};
+pub(super) use dump::{dumped_as, write_restore};
 pub use scan::cursor_shard;
 pub use specs::{EVICT, EXPIRE, TOUCH};
 pub(super) use specs::{RESTORE_IDS, SPECS};

@@ -1,17 +1,19 @@
 //! What makes a stream longer, and what keeps it short.
 
+use crate::catalog::version;
 use crate::command::argument::integer;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::limits::{STREAM_ENTRY_BYTES_MAX, STREAM_TRIM_BLOCKS_MAX, STREAM_TRIM_ENTRIES_MAX};
 use crate::resp::{Args, Error, Reply};
-use crate::value::{EncodingLimits, Stream, StreamId, Trim, TrimTo};
+use crate::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
 
-use super::ids;
+use super::idempotency::{self, Message};
+use super::{ids, release};
 
 /// The id that a new entry is to have.
 #[derive(Debug, Clone, Copy)]
-enum NewId {
+pub(super) enum NewId {
     /// `*`: the entry's time.
     Now,
     /// `ms-*`: the next one of this time.
@@ -46,21 +48,50 @@ impl NewId {
     }
 }
 
-/// What stands between key and fields: `[NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`,
-/// without the first and the last for `XTRIM`.
-struct Options {
-    must_exist: bool,
-    trim: Option<Trim>,
-    /// `None` where the arguments end before it.
-    id: Option<NewId>,
-    /// Where the fields begin.
-    fields_at: usize,
+/// Which forms of the options are accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Syntax {
+    /// Cluster version 1: those of Redis 7.2.
+    V1,
+    /// What a client may send to Redis 8.8.
+    Client,
+    /// Also what Redis sends to its replicas: `IDMP` with the id that the entry got, and `LIMIT` after it has
+    /// made an approximate trim exact.
+    Replicated,
 }
 
-impl Options {
-    fn parse(args: Args<'_>, is_add: bool, limits: &EncodingLimits) -> Result<Options, Error> {
+impl Syntax {
+    pub fn of(context: &Context<'_>) -> Syntax {
+        match (context.since(version::SECOND), context.is_from_source()) {
+            (false, _) => Syntax::V1,
+            (true, false) => Syntax::Client,
+            (true, true) => Syntax::Replicated,
+        }
+    }
+}
+
+/// What stands between key and fields: `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid]
+/// [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`. `XTRIM` has only those about trimming.
+pub(super) struct Options<'a> {
+    pub must_exist: bool,
+    pub trim: Option<Trim>,
+    pub message: Option<Message<'a>>,
+    /// `None` where the arguments end before it.
+    pub id: Option<NewId>,
+    /// Where the fields begin.
+    pub fields_at: usize,
+}
+
+impl<'a> Options<'a> {
+    pub fn parse(
+        args: Args<'a>,
+        is_add: bool,
+        syntax: Syntax,
+        limits: &EncodingLimits,
+    ) -> Result<Options<'a>, Error> {
         let (mut must_exist, mut to, mut is_approximate) = (false, None, false);
-        let (mut limit, mut id) = (None, None);
+        let (mut limit, mut id, mut references, mut message) = (None, None, None, None);
+        let is_v2 = syntax != Syntax::V1;
         let mut at = 2;
         while at < args.len() && id.is_none() {
             let value = args.at(at + 1);
@@ -80,6 +111,22 @@ impl Options {
             } else if let Some(value) = value.filter(|_| args.is(at, "limit")) {
                 limit = Some(positive(value, "ERR The LIMIT argument must be >= 0.")?);
                 at += 1;
+            } else if is_v2
+                && references.is_none()
+                && let Some(named) = release::references_at(args, at)
+            {
+                references = Some(named);
+            } else if is_v2
+                && is_add
+                && let Some(named) = Message::at(args, at)
+            {
+                if message.replace(named).is_some() {
+                    return Err(Error::fixed(
+                        "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                    ));
+                }
+                named.check()?;
+                at += named.arguments();
             } else if is_add && args.is(at, "nomkstream") {
                 must_exist = true;
             } else if is_add {
@@ -89,32 +136,54 @@ impl Options {
             }
             at += 1;
         }
+        let is_explicit = matches!(id, Some(NewId::At(_) | NewId::Given(_)));
+        if message.is_some() && is_explicit && syntax == Syntax::Client {
+            return Err(Error::fixed(
+                "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+            ));
+        }
         if to.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(Error::fixed(
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             ));
         }
-        let limit = match limit {
-            Some(_) if !is_approximate => {
-                return Err(Error::fixed(
-                    "ERR syntax error, LIMIT cannot be used without the special ~ option",
-                ));
-            }
-            None if is_approximate => limit_of_blocks(limits),
-            None | Some(0) => usize::MAX,
-            Some(limit) => limit,
-        };
+        if to.is_none() && is_v2 && !is_add {
+            return Err(Error::fixed(
+                "ERR syntax error, XTRIM must be called with a trimming strategy",
+            ));
+        }
+        let limit = trim_limit(limit, is_approximate, syntax, limits)?;
         let trim = |to| Trim {
             to,
             is_approximate,
             limit,
+            references: references.unwrap_or(References::Keep),
         };
         Ok(Options {
             must_exist,
             trim: to.map(trim),
+            message,
             id,
             fields_at: at,
         })
+    }
+}
+
+/// How many entries a trim removes at most, where `LIMIT` says `given`.
+fn trim_limit(
+    given: Option<usize>,
+    is_approximate: bool,
+    syntax: Syntax,
+    limits: &EncodingLimits,
+) -> Result<usize, Error> {
+    match given {
+        Some(_) if !is_approximate && syntax == Syntax::Replicated => Ok(usize::MAX),
+        Some(_) if !is_approximate => Err(Error::fixed(
+            "ERR syntax error, LIMIT cannot be used without the special ~ option",
+        )),
+        None if is_approximate => Ok(limit_of_blocks(limits)),
+        None | Some(0) => Ok(usize::MAX),
+        Some(limit) => Ok(limit),
     }
 }
 
@@ -141,20 +210,16 @@ fn limit_of_blocks(limits: &EncodingLimits) -> usize {
         .min(STREAM_TRIM_ENTRIES_MAX)
 }
 
-/// Where the fields of an `XADD` begin.
-pub(super) fn fields_at(args: Args<'_>) -> Option<usize> {
-    let options = Options::parse(args, true, &EncodingLimits::default());
-    options.ok().map(|options| options.fields_at)
-}
-
 pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let limits = context.catalog.encodings();
+    let syntax = Syntax::of(context);
     let Options {
         must_exist,
         trim,
+        message,
         id,
         fields_at,
-    } = Options::parse(args, true, limits)?;
+    } = Options::parse(args, true, syntax, limits)?;
     let words = args.len().saturating_sub(fields_at);
     let Some(id) = id.filter(|_| words > 0 && words.is_multiple_of(2)) else {
         return Err(Error::arity("xadd"));
@@ -170,19 +235,33 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         None if must_exist => return Ok(Reply::Null),
         None => StreamId::MIN,
     };
+    let message = message.map(|message| (message.producer, message.iid(args, fields_at)));
+    // A source has decided already, by its own clock: it sends the id of a new entry, and `*` for a duplicate.
+    if let (Some((producer, iid)), NewId::Now) = (&message, id) {
+        match idempotency::count_duplicate(context, key, producer, iid)? {
+            Some(original) => return Ok(ids::reply(original)),
+            None if syntax == Syntax::Replicated => return Ok(Reply::Null),
+            None => {}
+        }
+    }
     if last == StreamId::MAX {
         return Err(Error::fixed(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
-    let id = id.behind(last, context.now_ms)?;
+    let now_ms = context.now_ms;
+    let id = id.behind(last, now_ms)?;
     if args.skip(fields_at).bytes() > STREAM_ENTRY_BYTES_MAX {
         return Err(Error::fixed("ERR Elements are too large to be stored"));
     }
-    let mut stream = context.change_or_create(key, Stream::default)?;
+    let mut stream = context.change_or_create(key, || Stream::new(limits))?;
     let fields = (fields_at..args.len()).step_by(2);
     let fields = fields.map(|at| (args.get(at), args.get(at + 1)));
     stream.append(id, fields, limits);
+    stream.expire_messages(now_ms);
+    if let Some((producer, iid)) = &message {
+        stream.idempotency_mut().record(producer, iid, id);
+    }
     let trimmed = trim.map_or(0, |trim| {
         let cut = stream.cut(&trim);
         stream.trim(cut)
@@ -195,7 +274,12 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn xtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args, false, context.catalog.encodings())?;
+    let options = Options::parse(
+        args,
+        false,
+        Syntax::of(context),
+        context.catalog.encodings(),
+    )?;
     let (Some(trim), Some(entry)) = (options.trim, context.entry_mut(args.get(1))) else {
         return Ok(Reply::Int(0));
     };

@@ -6,7 +6,7 @@ use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{Claim, Claimed, Stream, StreamId};
 
-use super::{JOINED, ids};
+use super::{JOINED, ids, rules};
 
 /// Pending entries that `XAUTOCLAIM` looks at for each that it may claim.
 const LOOKS: usize = 10;
@@ -89,7 +89,7 @@ impl Options {
                 options.only_ids = true;
             } else if let Some(value) = with_value("idle") {
                 let idle_ms = number(value, "IDLE option argument for XCLAIM")?;
-                options.delivered_ms = Some((now_ms as i64).wrapping_sub(idle_ms));
+                options.delivered_ms = Some((now_ms as i64).saturating_sub(idle_ms));
                 at += 1;
             } else if let Some(value) = with_value("time") {
                 options.delivered_ms = Some(number(value, "TIME option argument for XCLAIM")?);
@@ -134,9 +134,10 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         now_ms,
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: delivered_ms.unwrap_or(now_ms),
-        deliveries: deliveries.map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
+        deliveries,
         counts: !options.only_ids,
         forces: options.forces,
+        rules: rules(context),
     };
     let claimed = claiming(context, key, &claim, |stream| {
         stream.change_group(claim.group, |group| {
@@ -214,6 +215,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         deliveries: None,
         counts: !only_ids,
         forces: false,
+        rules: rules(context),
     };
     let swept = claiming(context, key, &claim, |stream| {
         sweep(stream, &claim, from, count)

@@ -1,5 +1,6 @@
 //! `XGROUP`: groups of consumers made, moved and removed.
 
+use crate::catalog::version;
 use crate::command::argument::integer;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -37,6 +38,15 @@ impl Options {
         }
         Ok(options)
     }
+
+    /// `ENTRIESREAD`. From cluster version 2 on it is at most the number of entries ever added.
+    fn entries_read(&self, context: &Context<'_>, stream: Option<&Stream>) -> Option<u64> {
+        let added = stream.map_or(0, Stream::entries_added);
+        match context.since(version::SECOND) {
+            true => self.entries_read.map(|read| read.min(added)),
+            false => self.entries_read,
+        }
+    }
 }
 
 /// The stream that a subcommand is about.
@@ -69,8 +79,10 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
         return Err(Error::fixed("BUSYGROUP Consumer Group name already exists"));
     }
-    let mut stream = context.change_or_create(key, Stream::default)?;
-    stream.put_group(name, Group::new(last_id, options.entries_read));
+    let group = Group::new(last_id, options.entries_read(context, stream));
+    let limits = context.catalog.encodings();
+    let mut stream = context.change_or_create(key, || Stream::new(limits))?;
+    stream.put_group(name, group);
     Ok(Reply::Ok)
 }
 
@@ -84,9 +96,10 @@ pub(super) fn setid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         b"+" => StreamId::MAX,
         id => ids::parse(id, 0)?,
     };
+    let entries_read = options.entries_read(context, Some(stream(context, args)?));
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
         stream.change_group(args.get(3), |group| {
-            (group.last_id, group.entries_read) = (last_id, options.entries_read);
+            (group.last_id, group.entries_read) = (last_id, entries_read);
         });
     }
     Ok(Reply::Ok)

@@ -1,18 +1,22 @@
 //! `XINFO`: what is known of a stream as a whole, of its groups, and of their consumers.
+//!
+//! The fields that Redis 8.6 and 8.8 add appear only where they have something to say: clients for the version that
+//! a node announces may reject a field that they do not know.
 
 use crate::command::argument::integer;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
-use crate::value::{Consumer, Group, Pending, Stream, StreamId};
+use crate::value::{Consumer, Group, Idempotency, Pending, Stream, StreamId, StreamRules};
 
-use super::ids;
+use super::{ids, rules};
 
 /// Entries, and pending ones of each group, that `FULL` shows unless `COUNT` says otherwise.
 const COUNT: usize = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`. Redis keeps a stream's blocks in a radix tree.
 pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (rules, now_ms) = (rules(context), context.now_ms);
     let stream = context.read::<Stream>(args.get(2))?;
     let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
     let count = match args.len() {
@@ -34,6 +38,9 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         ("entries-added", Reply::Int(stream.entries_added() as i64)),
         ("recorded-first-entry-id", ids::reply(first_id)),
     ];
+    if let Some(idempotency) = stream.idempotency() {
+        fields.extend(idempotency_fields(idempotency, now_ms));
+    }
     match count {
         None => fields.extend([
             ("groups", Reply::count(stream.groups().len())),
@@ -44,7 +51,7 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             let count = if count == 0 { usize::MAX } else { count };
             let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
             let groups = stream.groups();
-            let groups = groups.map(|(name, group)| whole_group(stream, name, group, count));
+            let groups = groups.map(|(name, group)| whole_group(stream, name, group, count, rules));
             fields.extend([
                 ("entries", Reply::Array(entries.map(ids::entry).collect())),
                 ("groups", Reply::Array(groups.collect())),
@@ -54,7 +61,23 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(map(fields))
 }
 
+fn idempotency_fields(
+    idempotency: &Idempotency,
+    now_ms: u64,
+) -> [(&'static str, Reply<'static>); 6] {
+    let (window, (producers, messages)) = (idempotency.window(), idempotency.tracked(now_ms));
+    [
+        ("idmp-duration", Reply::Int(window.duration_s.into())),
+        ("idmp-maxsize", Reply::Int(window.messages_max.into())),
+        ("pids-tracked", Reply::count(producers)),
+        ("iids-tracked", Reply::count(messages)),
+        ("iids-added", Reply::Int(idempotency.added as i64)),
+        ("iids-duplicates", Reply::Int(idempotency.duplicates as i64)),
+    ]
+}
+
 pub(super) fn groups<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let rules = rules(context);
     let stream = context.read::<Stream>(args.get(2))?;
     let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
     let groups = stream.groups().map(|(name, group)| {
@@ -64,7 +87,7 @@ pub(super) fn groups<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             ("pending", Reply::count(group.pending())),
             ("last-delivered-id", ids::reply(group.last_id)),
             ("entries-read", known(group.entries_read)),
-            ("lag", known(stream.lag(group))),
+            ("lag", known(stream.lag(group, rules))),
         ])
     });
     Ok(Reply::Array(groups.collect()))
@@ -94,6 +117,7 @@ fn whole_group<'k>(
     name: &'k [u8],
     group: &'k Group,
     count: usize,
+    rules: StreamRules,
 ) -> Reply<'k> {
     let pending = group.pending_from(StreamId::MIN).take(count);
     let pending = pending.map(|one| {
@@ -103,15 +127,20 @@ fn whole_group<'k>(
     });
     let consumers = group.consumers();
     let consumers = consumers.map(|consumer| whole_consumer(group, consumer, count));
-    map(vec![
+    let mut fields = vec![
         ("name", Reply::bulk(name)),
         ("last-delivered-id", ids::reply(group.last_id)),
         ("entries-read", known(group.entries_read)),
-        ("lag", known(stream.lag(group))),
+        ("lag", known(stream.lag(group, rules))),
         ("pel-count", Reply::count(group.pending())),
+    ];
+    let released = group.released().len();
+    fields.extend((released > 0).then(|| ("nacked-count", Reply::count(released))));
+    fields.extend([
         ("pending", Reply::Array(pending.collect())),
         ("consumers", Reply::Array(consumers.collect())),
-    ])
+    ]);
+    map(fields)
 }
 
 fn whole_consumer<'k>(group: &'k Group, consumer: &'k Consumer, count: usize) -> Reply<'k> {
@@ -131,7 +160,7 @@ fn whole_pending(pending: Pending) -> [Reply<'static>; 3] {
     [
         ids::reply(pending.id),
         Reply::Int(pending.delivered_ms as i64),
-        Reply::Int(i64::from(pending.deliveries)),
+        Reply::Int(pending.deliveries as i64),
     ]
 }
 

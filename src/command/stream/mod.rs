@@ -3,13 +3,19 @@
 //!
 //! For groups of consumers: the groups themselves (`group`), reading for one (`read_group`), what is pending
 //! (`pending`), and who takes it over (`claim`). What replicas of Redis are told of all that: `passing`.
+//!
+//! `nack` gives pending entries back to their group, `idempotency` is about producers that may repeat a message, and
+//! `aof` turns what only a Redis writes into commands that a client may send.
 
 mod add;
+mod aof;
 mod change;
 mod claim;
 mod group;
+mod idempotency;
 mod ids;
 mod info;
+mod nack;
 pub(super) mod passing;
 mod pending;
 mod range;
@@ -18,7 +24,24 @@ mod read_group;
 mod release;
 mod request;
 
+#[cfg(test)]
+mod tests;
+
+use crate::catalog::version;
+use crate::value::StreamRules;
+
+use super::context::Context;
 use super::spec::{Flags, Group, Keys, Route, Spec};
+
+pub use aof::as_client_commands;
+
+/// The rules of consumer groups at this log position.
+pub(super) fn rules(context: &Context<'_>) -> StreamRules {
+    match context.since(version::SECOND) {
+        true => StreamRules::V2,
+        false => StreamRules::V1,
+    }
+}
 
 /// What Redis calls it when a consumer asks for the first time.
 const JOINED: &str = "xgroup-createconsumer";
@@ -152,6 +175,28 @@ pub(super) const SPECS: &[Spec] = &[
         complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
         summary: "Deletes one or multiple entries from the stream, with regard to the groups that know of them.",
         ..spec(396, "xdelex", -5, Flags::WRITE_FAST)
+    },
+    Spec {
+        handler: Some(nack::xnack),
+        since: "8.8.0",
+        version: version::SECOND,
+        complexity: "O(log N) for each entry ID, with N being the number of pending entries.",
+        summary: "Takes pending entries from their consumers, so that others can claim them at once.",
+        ..spec(397, "xnack", -7, Flags::WRITE_FAST)
+    },
+    Spec {
+        handler: Some(idempotency::xcfgset),
+        since: "8.6.0",
+        version: version::SECOND,
+        summary: "Sets for how long, and how many, idempotent IDs of each producer a stream remembers.",
+        ..spec(398, "xcfgset", -2, Flags::WRITE_FAST)
+    },
+    Spec {
+        handler: Some(idempotency::xidmprecord),
+        since: "8.6.2",
+        version: version::SECOND,
+        summary: "An internal command that gives an existing entry an idempotent ID.",
+        ..spec(399, "xidmprecord", 5, Flags::GROW_FAST)
     },
 ];
 

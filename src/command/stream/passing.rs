@@ -1,14 +1,18 @@
 //! What replicas of Redis are told of streams: where a command has an entry's fields, and who has which entries behind
 //! a command that gave some to a consumer or took them away.
+//!
+//! Only commands of Redis 7.0 are sent. So a replica learns nothing of idempotent producers, and there a released entry
+//! belongs to the consumer with the empty name, delivered at time 0: as idle as it is here.
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
 use crate::keyspace::{EntryRef, Event};
 use crate::resp::{Args, Reply, parse_int};
-use crate::value::{Group, Stream, StreamId};
+use crate::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, TrimTo};
 
+use super::add::{Options, Syntax};
 use super::request::Request;
-use super::{JOINED, add, ids};
+use super::{JOINED, ids, nack};
 
 /// Entries that a command has answered with, by their keys where it names several.
 pub type Given = Vec<(Vec<u8>, Vec<StreamId>)>;
@@ -18,7 +22,83 @@ type Put<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
 /// Where the fields of an `XADD` begin, which has run.
 pub fn fields_at(args: Args<'_>) -> usize {
-    add::fields_at(args).unwrap_or(args.len())
+    let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
+    options.map_or(args.len(), |options| options.fields_at)
+}
+
+/// What a trim with `DELREF` or `ACKED` may do that the stream's new length does not tell.
+#[derive(Default)]
+pub struct Trimming {
+    references: References,
+    /// A superset of the ids that it deletes out of order, or that stop being pending.
+    ids: Vec<StreamId>,
+}
+
+impl Trimming {
+    /// Of an `XADD` or `XTRIM` that is about to run. Costs as much as the trim itself.
+    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<Trimming> {
+        let (is_add, limits) = (spec.name == "xadd", context.catalog.encodings());
+        let options = Options::parse(args, is_add, Syntax::of(context), limits).ok()?;
+        let trim = options
+            .trim
+            .filter(|trim| trim.references != References::Keep)?;
+        let to = match trim.to {
+            // The new entry is not there yet.
+            TrimTo::Length(length) => TrimTo::Length(length.saturating_sub(is_add.into())),
+            to => to,
+        };
+        let stream = context.peek::<Stream>(args.get(1)).ok()??;
+        Some(Trimming {
+            references: trim.references,
+            ids: stream.cut(&Trim { to, ..trim }).into_ids(),
+        })
+    }
+
+    /// Tells how a stream was trimmed; `added` is the id of the entry that the command added.
+    pub fn tell(&self, key: &[u8], stream: &Stream, added: Option<&[u8]>, put: &mut Put<'_>) {
+        let added = added.and_then(|id| ids::parse(id, 0).ok());
+        let gone = || {
+            let ids = self.ids.iter().copied().chain(added);
+            ids.filter(|id| !stream.contains(*id))
+        };
+        match self.references {
+            References::Keep => {}
+            References::Delete => {
+                let gone: Vec<_> = gone().map(ids::text).collect();
+                for (name, _) in stream.groups() {
+                    put_ids(&[b"XACK", key, name], &gone, put);
+                }
+            }
+            References::Acked => {
+                let first = stream.first().map_or(StreamId::MAX, |first| first.id);
+                let holes: Vec<_> = gone().filter(|id| *id > first).map(ids::text).collect();
+                put_ids(&[b"XDEL", key], &holes, put);
+            }
+        }
+        // What else has gone was at the front.
+        put(&[
+            b"XTRIM",
+            key,
+            b"MAXLEN",
+            stream.len().to_string().as_bytes(),
+        ]);
+    }
+}
+
+/// Tells which entries an `XNACK` has released. False, and nothing is told, where one of them was deleted: no command
+/// of Redis 7.0 changes its owner.
+pub fn tell_nacked(stream: &Stream, args: Args<'_>, put: &mut Put<'_>) -> bool {
+    let (key, name) = (args.get(1), args.get(2));
+    let (Some(group), Ok(request)) = (stream.group(name), nack::Request::parse(args)) else {
+        return false;
+    };
+    let mut ids = request.ids;
+    ids.retain(|id| group.pending_at(*id).is_some());
+    let are_there = ids.iter().all(|id| stream.contains(*id));
+    if are_there {
+        tell_pending(key, name, group, ids.into_iter(), put);
+    }
+    are_there
 }
 
 /// The entries in a reply. Of `XCLAIM` none: it names them itself, with those that were gone.

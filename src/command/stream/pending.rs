@@ -74,15 +74,17 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let Some(filter) = filter else {
         return Ok(summary(group));
     };
-    let is_meant =
-        |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms) >= filter.idle_ms_min;
+    let is_meant = |pending: &Pending| pending.is_idle_for(filter.idle_ms_min, now_ms);
     let show = |pending: Pending| {
-        let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
+        let idle_ms = match pending.is_released() {
+            true => -1,
+            false => now_ms.saturating_sub(pending.delivered_ms) as i64,
+        };
         Reply::Array(vec![
             ids::reply(pending.id),
             Reply::bulk(group.consumer_of(pending)),
-            Reply::Int(idle_ms as i64),
-            Reply::Int(i64::from(pending.deliveries)),
+            Reply::Int(idle_ms),
+            Reply::Int(pending.deliveries as i64),
         ])
     };
     let all: Box<dyn Iterator<Item = Pending>> = match filter.consumer {

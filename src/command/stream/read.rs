@@ -2,6 +2,7 @@
 //!
 //! Where there is nothing, a request with `BLOCK` waits as `command/blocking.rs` says.
 
+use crate::catalog::version;
 use crate::command::blocking::Waits;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -9,7 +10,7 @@ use crate::resp::{Args, Error, Reply};
 use crate::value::{Stream, StreamId, ValueRef};
 
 use super::ids;
-use super::request::{Request, reply};
+use super::request::{Request, UNBALANCED, reply};
 
 /// Every reader may find something in a stream, since reading takes nothing away.
 pub(super) const WAITS: Waits = Waits {
@@ -59,7 +60,15 @@ fn id_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
 
 pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
-    let request = Request::parse(args, false, context.now_ms)?;
+    let request = Request::parse(args, false, context.now_ms).map_err(|error| {
+        match error.0 == UNBALANCED[0] && context.since(version::SECOND) {
+            true => Error::fixed(
+                "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
+                 specified.",
+            ),
+            false => error,
+        }
+    })?;
     let mut behind = Vec::with_capacity(request.keys);
     for (key, id_at) in request.streams(args) {
         behind.push(id_of(context.read::<Stream>(key)?, args.get(id_at))?);

@@ -7,10 +7,10 @@ use crate::command::blocking::Waits;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
-use crate::value::{Claim, Pending, Stream, StreamId, ValueRef};
+use crate::value::{Claim, Pending, Stream, StreamId, StreamRules, ValueRef};
 
 use super::request::{Reader, Request, reply};
-use super::{JOINED, ids};
+use super::{JOINED, ids, rules};
 
 /// Requests of a group that are run at once where there is much for it: the next ones follow when these are
 /// through.
@@ -51,6 +51,23 @@ pub(super) const WAITS: Waits = Waits {
     ripens: Some(ripens),
 };
 
+fn no_group(key: &[u8], group: &[u8]) -> Error {
+    let (key, group) = (key.escape_ascii(), group.escape_ascii());
+    Error::new(format!(
+        "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
+    ))
+}
+
+/// The error for the id `$` or `+`.
+fn meaningless(id: &[u8]) -> Error {
+    let id = id.escape_ascii();
+    Error::new(format!(
+        "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of \
+         this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} ID would \
+         just return an empty result set."
+    ))
+}
+
 /// When the first entry is pending for as long as `CLAIM` says.
 fn ripens(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
     let request = Request::parse(args, true, context.now_ms).ok()?;
@@ -74,21 +91,12 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             .and_then(|stream| stream.group(reader.group))
             .is_none()
         {
-            return Err(Error::new(format!(
-                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                key.escape_ascii(),
-                reader.group.escape_ascii()
-            )));
+            return Err(no_group(key, reader.group));
         }
         behind.push(match args.get(id_at) {
             b">" => None,
-            b"$" => {
-                return Err(Error::fixed(
-                    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
-                     history of this consumer by specifying a proper ID, or use the > ID to get new \
-                     messages. The $ ID would just return an empty result set.",
-                ));
-            }
+            id @ b"$" => return Err(meaningless(id)),
+            id @ b"+" if rules(context) == StreamRules::V2 => return Err(meaningless(id)),
             id => Some(ids::parse(id, 0)?),
         });
     }
@@ -122,13 +130,14 @@ fn give(
 ) -> Result<Option<Given>, Error> {
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     let (now_ms, name, count) = (context.now_ms, reader.group, request.count);
+    let rules = rules(context);
     let Some(mut stream) = context.change::<Stream>(key)? else {
         return Ok(None);
     };
     let has_joined = stream.change_group(name, |group| group.see(reader.consumer, now_ms));
     let given = match (behind, request.claims_ms) {
         (None, None) => stream
-            .deliver(name, reader.consumer, count, reader.keeps, now_ms)
+            .deliver(name, reader.consumer, count, reader.keeps, now_ms, rules)
             .map(|(first, last)| Given::New(first, last)),
         (None, Some(idle_ms_min)) => {
             let claim = Claim {
@@ -140,10 +149,11 @@ fn give(
                 deliveries: None,
                 counts: true,
                 forces: false,
+                rules,
             };
             let claimed = stream.claim_oldest(&claim, count);
             let count = count - claimed.len();
-            let new = stream.deliver(name, reader.consumer, count, reader.keeps, now_ms);
+            let new = stream.deliver(name, reader.consumer, count, reader.keeps, now_ms, rules);
             let is_nothing = claimed.is_empty() && new.is_none();
             (!is_nothing).then_some(Given::Claimed(claimed, new))
         }
@@ -153,7 +163,9 @@ fn give(
             let there = ids.iter().copied().filter(|id| stream.contains(*id));
             let there: Vec<StreamId> = there.collect();
             stream.change_group(name, |group| {
-                there.into_iter().for_each(|id| group.repeat(id, now_ms));
+                there
+                    .into_iter()
+                    .for_each(|id| group.repeat(id, now_ms, rules));
             });
             Some(Given::Again(ids))
         }
@@ -189,7 +201,7 @@ fn claimed(
     let before = pending.into_iter().filter_map(|pending| {
         let entry = stream.range(pending.id, pending.id).next()?;
         let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
-        Some((entry, idle_ms as i64, i64::from(pending.deliveries)))
+        Some((entry, idle_ms as i64, pending.deliveries as i64))
     });
     let new = new.into_iter();
     let new = new.flat_map(|(first, last)| stream.range(first, last));

@@ -3,19 +3,19 @@
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{Stream, StreamId};
+use crate::value::{References, Stream, StreamId};
 
 use super::ids;
 
-/// What becomes of an entry that groups have pending.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum References {
-    /// It is deleted, and stays pending.
-    Keep,
-    /// It is deleted, and pending no more.
-    Release,
-    /// It stays while it is pending, or a group has not been given it.
-    Await,
+/// The option `KEEPREF`, `DELREF` or `ACKED`, if this argument is one.
+pub(super) fn references_at(args: Args<'_>, at: usize) -> Option<References> {
+    let words = [
+        ("keepref", References::Keep),
+        ("delref", References::Delete),
+        ("acked", References::Acked),
+    ];
+    let found = words.into_iter().find(|(word, _)| args.is(at, word));
+    found.map(|(_, references)| references)
 }
 
 /// `[KEEPREF | DELREF | ACKED] IDS count id ..`, in any order.
@@ -35,14 +35,8 @@ impl Request {
             ids: 0,
         };
         while at < args.len() {
-            let words = [
-                ("keepref", References::Keep),
-                ("delref", References::Release),
-                ("acked", References::Await),
-            ];
-            let word = words.iter().find(|(word, _)| args.is(at, word));
-            if let Some((_, meant)) = word.filter(|_| references.is_none()) {
-                references = Some(*meant);
+            if let Some(named) = references_at(args, at).filter(|_| references.is_none()) {
+                references = Some(named);
             } else if let Some(count) = args.at(at + 1).filter(|_| args.is(at, "ids")) {
                 let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
                 let count = count
@@ -119,11 +113,11 @@ fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -
             let is_acknowledged = group.and_then(acknowledge);
             let fate = if is_acknowledged == Some(false) {
                 NOT_THERE
-            } else if request.references == References::Await && stream.is_awaited(id) {
+            } else if request.references == References::Acked && stream.is_awaited(id) {
                 AWAITED
             } else {
-                if request.references == References::Release {
-                    stream.release(id);
+                if request.references == References::Delete {
+                    stream.remove_references(id);
                 }
                 let is_deleted = stream.delete(id);
                 any |= is_deleted;

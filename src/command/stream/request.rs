@@ -29,7 +29,7 @@ pub(super) struct Reader<'a> {
 }
 
 /// What the two commands say of themselves where the streams and ids do not go together.
-const UNBALANCED: [&str; 2] = [
+pub(super) const UNBALANCED: [&str; 2] = [
     "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
     "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
 ];

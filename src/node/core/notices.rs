@@ -110,8 +110,11 @@ const SILENT: &[&str] = &[
     "xack",
     "xackdel",
     "xautoclaim",
+    "xcfgset",
     "xclaim",
     "xdelex",
+    "xidmprecord",
+    "xnack",
     "xreadgroup",
 ];
 

@@ -10,6 +10,7 @@ use crate::command::golden::grammar::{
 };
 use crate::command::golden::later::REDIS_8;
 use crate::command::golden::redis::{Connection, Redis};
+use crate::command::golden::streams::{REFERENCES, WINDOWS};
 use crate::command::{Rng, resolve};
 
 use super::*;
@@ -207,6 +208,7 @@ fn redis_names_events_alike() {
             PLACES,
         ];
         let commands = match is_later && seed % 2 == 0 {
+            true if seed % 8 == 0 => &[REFERENCES, WINDOWS].concat(),
             true if seed % 4 == 0 => LATER,
             true => REDIS_8,
             false => vocabularies[seed as usize % vocabularies.len()],

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use crate::catalog::{Catalog, Change, directory, version};
+use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
 use crate::clock;
 use crate::command::Asked;
 use crate::config::Config;
@@ -100,11 +100,12 @@ impl CatalogKeeper {
     /// is known.
     fn change(&self, catalog: &Catalog, is_alone: bool, spoken: Option<u16>) -> Option<Change> {
         let begins = !catalog.has_begun();
-        let (lines, users) = match begins || is_alone {
+        let (mut lines, users) = match begins || is_alone {
             true => (self.differing(catalog), self.users_asked(catalog)),
             false => (Vec::new(), None),
         };
         let version = spoken.filter(|spoken| *spoken > catalog.version());
+        lines.retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
         let mut change = Change {
             begins,
             ..Change::of_settings(&lines)
@@ -199,8 +200,10 @@ impl Raft {
             return true;
         }
         let keeper = &self.catalog;
+        let is_too_new =
+            |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
         let is_settled = catalog.version() >= version::spoken()
-            && keeper.differing(catalog).is_empty()
+            && keeper.differing(catalog).iter().all(is_too_new)
             && keeper.users_asked(catalog).is_none();
         if is_settled {
             // What a client sets from now on is newer.

@@ -84,7 +84,12 @@ fn write(walk: Walk, has_functions: bool, takes_own: bool, feeder: &Feeder) -> R
         ("ctime", &now_s),
         ("quorate-ver", env!("CARGO_PKG_VERSION")),
     ];
-    let mut writer = FileWriter::new(Form::Plain, has_functions, &about);
+    let form = if takes_own {
+        Form::Plain
+    } else {
+        Form::Replica
+    };
+    let mut writer = FileWriter::new(form, has_functions, &about);
     let mut is_there = true;
     let read = walk.read(|chunk| {
         let damaged = |why: crate::value::ImageError| Fatal::Corrupt {

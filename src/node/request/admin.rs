@@ -1,6 +1,6 @@
 //! Commands about the node as a whole, and how one core asks the others for them.
 
-use crate::catalog::Change;
+use crate::catalog::{Change, version_of_setting};
 use crate::command::{CATALOG, command, configure, mutation};
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
@@ -94,6 +94,16 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         Err(error) => return answer(client, Err(error)),
         Ok(changes) => changes,
     };
+    let version = engine.catalog.version();
+    let mut for_all = changes.for_all.iter();
+    if let Some((name, _)) = for_all.find(|(name, _)| version_of_setting(name) > version) {
+        let text = format!(
+            "ERR CONFIG SET failed (possibly related to argument '{name}') - it needs cluster version {}, \
+             and the cluster stays at {version} until every node is upgraded",
+            version_of_setting(name)
+        );
+        return answer(client, Err(Error::new(text)));
+    }
     if config.tls_port() != 0
         && let Some(name) = changes.own.iter().find(|name| name.is_of_client_tls())
         && let Err(why) = tls::Settings::of(&config).server()

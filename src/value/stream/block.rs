@@ -167,6 +167,16 @@ impl Block {
         head_at.map(|at| self.mark(at)).is_some()
     }
 
+    /// Deletes the entries with these ids, which are sorted.
+    pub fn delete_all(&mut self, ids: &[StreamId]) {
+        let is_meant =
+            |record: &Record<'_>| !record.is_deleted && ids.binary_search(&record.entry.id).is_ok();
+        let found = self.records().filter(is_meant);
+        for head_at in found.map(|record| record.head_at).collect::<Vec<_>>() {
+            self.mark(head_at);
+        }
+    }
+
     /// Deletes so many entries from the front.
     pub fn delete_front(&mut self, count: usize) {
         let (mut at, mut left) = (0, count);

@@ -3,29 +3,65 @@
 //! A pending entry is one record of 32 bytes, in the order of the ids, and its id once more in the order of
 //! its consumer's. Consumers have numbers, by which pending entries know them. A number says nothing to
 //! anybody else: on another replica it may be another one.
+//!
+//! An entry that `XNACK` has released is pending without a consumer, and is claimed before all others. A
+//! delivery count that does not fit into a record's 32 bits is kept in a map beside the records.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::value::field::{ImageError, ImageReader, put_count, put_field};
 
-use super::StreamId;
 use super::by_id::{ById, Record};
+use super::{StreamId, StreamRules};
 
 /// Stands for "unknown" and "never" in an image.
 const NONE: u64 = u64::MAX;
 
-/// An entry that was given to a consumer.
+/// The consumer number of a released entry, in memory and in an image.
+const UNOWNED: u32 = u32::MAX >> 1;
+
+/// Set in the consumer number of an image where a 64-bit delivery count follows.
+const WIDE: u32 = !UNOWNED;
+
+/// Estimated bytes of an entry in one of a group's B-trees.
+const TREE_ENTRY_BYTES: usize = 48;
+
+/// An entry that was delivered and not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pending {
     pub id: StreamId,
-    /// When that was last.
+    /// When it was last delivered; 0 if it was released since.
     pub delivered_ms: u64,
     /// How often.
-    pub deliveries: u32,
+    pub deliveries: u64,
     consumer: u32,
 }
 
-impl Record for Pending {
+impl Pending {
+    /// Whether `XNACK` has taken it from its consumer.
+    pub fn is_released(&self) -> bool {
+        self.consumer == UNOWNED
+    }
+
+    /// Whether it has been idle for so long. A released entry always has.
+    pub fn is_idle_for(&self, idle_ms: u64, now_ms: u64) -> bool {
+        self.is_released() || now_ms.saturating_sub(self.delivered_ms) >= idle_ms
+    }
+}
+
+/// A pending entry as it is stored.
+#[derive(Debug, Clone, Copy)]
+struct Stored {
+    id: StreamId,
+    /// The delivery time, or the key in [`Group::released`] of a released entry.
+    stamp: u64,
+    /// `u32::MAX` where [`Group::wide_counts`] has the count.
+    deliveries: u32,
+    consumer: u32,
+}
+
+impl Record for Stored {
     #[inline]
     fn id(&self) -> StreamId {
         self.id
@@ -33,7 +69,10 @@ impl Record for Pending {
 
     #[inline]
     fn since_ms(&self) -> u64 {
-        self.delivered_ms
+        match self.consumer {
+            UNOWNED => u64::MAX,
+            _ => self.stamp,
+        }
     }
 }
 
@@ -60,7 +99,11 @@ pub struct Group {
     pub last_id: StreamId,
     /// How many entries the stream had up to that one, where that is known.
     pub entries_read: Option<u64>,
-    pending: ById<Pending>,
+    pending: ById<Stored>,
+    /// Released entries in the order of their release.
+    released: BTreeMap<u64, StreamId>,
+    /// Delivery counts above `u32::MAX`.
+    wide_counts: BTreeMap<StreamId, u64>,
     /// By number. Nothing pending belongs to a number without a consumer.
     consumers: Vec<Option<Consumer>>,
     /// Numbers in the order of the names.
@@ -86,13 +129,13 @@ impl Group {
 
     /// The pending entries from this id on.
     pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = Pending> {
-        self.pending.from(id)
+        self.pending.from(id).map(|stored| self.unpack(stored))
     }
 
     /// Those of one consumer.
     pub fn pending_with(&self, consumer: &Consumer, id: StreamId) -> impl Iterator<Item = Pending> {
         let ids = consumer.pending.from(id);
-        ids.filter_map(|id| self.pending.get(id))
+        ids.filter_map(|id| self.pending_at(id))
     }
 
     /// The first pending entry and the last.
@@ -102,20 +145,32 @@ impl Group {
     }
 
     pub fn pending_at(&self, id: StreamId) -> Option<Pending> {
-        self.pending.get(id)
+        self.pending.get(id).map(|stored| self.unpack(stored))
     }
 
-    /// Entries that are pending since `until_ms` or longer, the oldest first, `most` at most.
+    /// The released entries, in the order in which they are claimed.
+    pub fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
+        self.released.values().copied()
+    }
+
+    /// Entries that are pending since `until_ms` or longer, released ones and then the oldest first, `most` at most.
     pub fn pending_longest(&mut self, until_ms: u64, most: usize) -> Vec<Pending> {
-        self.pending.oldest(until_ms, most)
+        let released = self.released().take(most);
+        let mut found: Vec<Pending> = released.filter_map(|id| self.pending_at(id)).collect();
+        let owned = self.pending.oldest(until_ms, most - found.len());
+        found.extend(owned.into_iter().map(|stored| self.unpack(stored)));
+        found
     }
 
     /// None is pending for longer; `None` where none is.
     pub fn pending_since_ms(&self) -> Option<u64> {
-        self.pending.since_ms()
+        match self.released.is_empty() {
+            true => self.pending.since_ms(),
+            false => Some(0),
+        }
     }
 
-    /// The name of the consumer that a pending entry is with.
+    /// The name of the consumer that a pending entry is with; empty for a released one.
     pub fn consumer_of(&self, pending: Pending) -> &[u8] {
         let consumer = self.numbered(pending.consumer);
         consumer.map_or(&[], |consumer| &*consumer.name)
@@ -164,6 +219,7 @@ impl Group {
         self.name_bytes -= name.len();
         for id in consumer.pending.iter() {
             self.pending.remove(id);
+            self.wide_counts.remove(&id);
         }
         Some(consumer.pending.len())
     }
@@ -174,51 +230,94 @@ impl Group {
         name: &[u8],
         id: StreamId,
         delivered_ms: u64,
-        deliveries: u32,
+        deliveries: u64,
         now_ms: u64,
     ) {
         let number = self.number_of(name, now_ms);
-        let before = self.pending.get(id).map(|pending| pending.consumer);
-        self.pending.insert(Pending {
-            id,
-            delivered_ms,
-            deliveries,
-            consumer: number,
-        });
-        if before != Some(number) {
-            if let Some(Some(consumer)) = before.map(|before| &mut self.consumers[before as usize])
-            {
-                consumer.pending.remove(id);
-            }
-            if let Some(consumer) = &mut self.consumers[number as usize] {
-                consumer.pending.insert(id);
-            }
-        }
+        self.store(id, delivered_ms, deliveries, number);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.active_ms = Some(now_ms);
         }
     }
 
+    /// Makes an entry pending without a consumer, after all that were released before.
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+        let last = self.released.last_key_value();
+        let sequence = last.map_or(0, |(last, _)| last.saturating_add(1));
+        self.store(id, sequence, deliveries, UNOWNED);
+    }
+
     /// A pending entry was read again by who has it.
-    pub fn repeat(&mut self, id: StreamId, now_ms: u64) {
-        if let Some(pending) = self.pending.get(id) {
-            self.pending.insert(Pending {
-                delivered_ms: now_ms,
-                deliveries: pending.deliveries.saturating_add(1),
-                ..pending
-            });
+    pub fn repeat(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
+        if let Some(pending) = self.pending_at(id).filter(|one| !one.is_released()) {
+            let deliveries = rules.capped(pending.deliveries.saturating_add(1));
+            self.store(id, now_ms, deliveries, pending.consumer);
         }
     }
 
     /// An entry is pending no more. Answers whether it was.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
-        let Some(pending) = self.pending.remove(id) else {
+        let Some(stored) = self.pending.remove(id) else {
             return false;
         };
-        if let Some(consumer) = &mut self.consumers[pending.consumer as usize] {
-            consumer.pending.remove(id);
-        }
+        self.unlink(stored, None);
         true
+    }
+
+    /// Inserts or replaces a pending entry, and updates all that refers to it.
+    fn store(&mut self, id: StreamId, stamp: u64, deliveries: u64, number: u32) {
+        let before = self.pending.get(id);
+        if let Some(before) = before {
+            self.unlink(before, Some(number));
+        }
+        let narrow = u32::try_from(deliveries).unwrap_or_else(|_| {
+            self.wide_counts.insert(id, deliveries);
+            u32::MAX
+        });
+        self.pending.insert(Stored {
+            id,
+            stamp,
+            deliveries: narrow,
+            consumer: number,
+        });
+        if number == UNOWNED {
+            self.released.insert(stamp, id);
+        } else if before.is_none_or(|before| before.consumer != number)
+            && let Some(consumer) = &mut self.consumers[number as usize]
+        {
+            consumer.pending.insert(id);
+        }
+    }
+
+    /// Removes what refers to a record. Its consumer keeps the id if it is also the `next` one.
+    fn unlink(&mut self, stored: Stored, next: Option<u32>) {
+        if stored.deliveries == u32::MAX {
+            self.wide_counts.remove(&stored.id);
+        }
+        if stored.consumer == UNOWNED {
+            self.released.remove(&stored.stamp);
+        } else if next != Some(stored.consumer)
+            && let Some(consumer) = &mut self.consumers[stored.consumer as usize]
+        {
+            consumer.pending.remove(stored.id);
+        }
+    }
+
+    fn wide_count(&self, stored: Stored) -> Option<u64> {
+        let may_be_wide = stored.deliveries == u32::MAX;
+        may_be_wide.then(|| self.wide_counts.get(&stored.id).copied())?
+    }
+
+    fn unpack(&self, stored: Stored) -> Pending {
+        Pending {
+            id: stored.id,
+            delivered_ms: match stored.consumer {
+                UNOWNED => 0,
+                _ => stored.stamp,
+            },
+            deliveries: self.wide_count(stored).unwrap_or(stored.deliveries.into()),
+            consumer: stored.consumer,
+        }
     }
 
     fn numbered(&self, number: u32) -> Option<&Consumer> {
@@ -262,6 +361,7 @@ impl Group {
             + self.consumers.capacity() * size_of::<Option<Consumer>>()
             + self.order.capacity() * size_of::<u32>()
             + self.name_bytes
+            + (self.released.len() + self.wide_counts.len()) * TREE_ENTRY_BYTES
     }
 
     /// What stands for it in an image: itself, its consumers, and the pending entries.
@@ -295,16 +395,22 @@ impl Group {
             places[*number as usize] = place;
         }
         let (skipped, taken) = within(&(consumers.end..self.parts()));
-        for pending in self.pending.iter().skip(skipped).take(taken) {
-            pending.id.write_image(out);
-            out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
-            out.extend_from_slice(&pending.deliveries.to_le_bytes());
-            out.extend_from_slice(&places[pending.consumer as usize].to_le_bytes());
+        for stored in self.pending.iter().skip(skipped).take(taken) {
+            let wide = self.wide_count(stored);
+            let place = places.get(stored.consumer as usize).unwrap_or(&UNOWNED);
+            let place = place | wide.map_or(0, |_| WIDE);
+            stored.id.write_image(out);
+            out.extend_from_slice(&stored.stamp.to_le_bytes());
+            out.extend_from_slice(&stored.deliveries.to_le_bytes());
+            out.extend_from_slice(&place.to_le_bytes());
+            if let Some(count) = wide {
+                out.extend_from_slice(&count.to_le_bytes());
+            }
         }
     }
 
     /// # Errors
-    /// Where names or ids are not in order, or something is pending with nobody.
+    /// Where names or ids are not in order, or an entry is pending with an unknown consumer.
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Group, ImageError> {
         let known = |number: u64| Some(number).filter(|number| *number != NONE);
         let mut group = Group {
@@ -325,19 +431,21 @@ impl Group {
             }
         }
         for _ in 0..pending {
-            let one = Pending {
-                id: StreamId::read_image(reader)?,
-                delivered_ms: reader.u64()?,
-                deliveries: reader.u32()?,
-                consumer: reader.u32()?,
+            let (id, stamp) = (StreamId::read_image(reader)?, reader.u64()?);
+            let (narrow, place) = (reader.u32()?, reader.u32()?);
+            let deliveries = match place & WIDE {
+                0 => narrow.into(),
+                _ => reader.u64()?,
             };
-            let is_behind = group.pending.last().is_none_or(|last| last.id < one.id);
-            let consumer = group.consumers.get_mut(one.consumer as usize);
-            let Some(Some(consumer)) = consumer.filter(|_| is_behind) else {
+            let number = place & !WIDE;
+            let is_known = match number {
+                UNOWNED => !group.released.contains_key(&stamp),
+                _ => number < consumers,
+            };
+            if !is_known || group.pending.last().is_some_and(|last| last.id >= id) {
                 return Err(ImageError("no pending entry of a stream"));
-            };
-            consumer.pending.insert(one.id);
-            group.pending.insert(one);
+            }
+            group.store(id, stamp, deliveries, number);
         }
         Ok(group)
     }

@@ -3,10 +3,29 @@
 use std::ops::Range;
 
 use super::group::{Group, Pending};
-use super::{Stream, StreamId};
+use super::{Idempotency, Stream, StreamId};
 
 /// Pending entries that are looked at for each that may be claimed: more may have been deleted.
 const LOOKS: usize = 10;
+
+/// Which behaviour of consumer groups applies: a log entry replays by the rules that it was written under.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamRules {
+    /// Cluster version 1: lag as in Redis 7.2, and delivery counts of 32 bits.
+    V1,
+    /// From cluster version 2 on: both as in Redis 8.8.
+    V2,
+}
+
+impl StreamRules {
+    /// A delivery count, or the highest there is.
+    pub fn capped(self, deliveries: u64) -> u64 {
+        deliveries.min(match self {
+            StreamRules::V1 => u32::MAX.into(),
+            StreamRules::V2 => i64::MAX as u64,
+        })
+    }
+}
 
 /// How a consumer claims entries.
 #[derive(Debug, Clone, Copy)]
@@ -19,11 +38,12 @@ pub struct Claim<'c> {
     /// When the entry counts as delivered.
     pub delivered_ms: u64,
     /// How often it counts as delivered; `None`: as often as before.
-    pub deliveries: Option<u32>,
+    pub deliveries: Option<u64>,
     /// That it is delivered now counts.
     pub counts: bool,
     /// Entries that are pending with nobody are given as well.
     pub forces: bool,
+    pub rules: StreamRules,
 }
 
 /// What became of a claim.
@@ -84,12 +104,13 @@ impl Stream {
         most: usize,
         keeps: bool,
         now_ms: u64,
+        rules: StreamRules,
     ) -> Option<(StreamId, StreamId)> {
         let reader = self.groups.get(group)?;
         let entries = self.range(reader.last_id.next()?, StreamId::MAX);
         let ids: Vec<StreamId> = entries.take(most).map(|entry| entry.id).collect();
         let (first, last) = (*ids.first()?, *ids.last()?);
-        let entries_read = self.read_behind(reader, &ids);
+        let entries_read = self.read_after(reader, &ids, rules);
         self.change_group(group, |group| {
             (group.last_id, group.entries_read) = (last, entries_read);
             for id in ids.into_iter().filter(|_| keeps) {
@@ -111,14 +132,14 @@ impl Stream {
                 };
             }
             let is_left = pending.map_or(!claim.forces, |pending| {
-                claim.now_ms.saturating_sub(pending.delivered_ms) < claim.idle_ms_min
+                !pending.is_idle_for(claim.idle_ms_min, claim.now_ms)
             });
             if is_left {
                 return Claimed::No;
             }
             let before = pending.map_or(1, |pending| pending.deliveries);
-            let counted = before.saturating_add(u32::from(claim.counts));
-            let deliveries = claim.deliveries.unwrap_or(counted);
+            let counted = before.saturating_add(u64::from(claim.counts));
+            let deliveries = claim.rules.capped(claim.deliveries.unwrap_or(counted));
             group.give(
                 claim.consumer,
                 id,
@@ -152,7 +173,7 @@ impl Stream {
     }
 
     /// Has an entry be pending with no group.
-    pub fn release(&mut self, id: StreamId) {
+    pub fn remove_references(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
             self.group_bytes -= bytes(name, group);
             group.acknowledge(id);
@@ -160,56 +181,11 @@ impl Stream {
         }
     }
 
-    /// How many entries a group has not been given, where that is known.
-    pub fn lag(&self, group: &Group) -> Option<u64> {
-        if self.entries_added == 0 {
-            return Some(0);
-        }
-        let read = match group.entries_read {
-            Some(read) if !self.has_gap_from(group.last_id) => Some(read),
-            _ => self.added_up_to(group.last_id),
-        };
-        Some(self.entries_added.saturating_sub(read?))
-    }
-
-    /// How many entries there were up to the last of these, which a group is given.
-    fn read_behind(&self, group: &Group, ids: &[StreamId]) -> Option<u64> {
-        let mut read = group.entries_read;
-        for id in ids {
-            read = match read {
-                Some(read) if !self.has_gap_from(*id) => Some(read + 1),
-                _ if self.entries_added > 0 => self.added_up_to(*id),
-                read => read,
-            };
-        }
-        read
-    }
-
-    /// Whether an entry with this id, or one behind it, was deleted.
-    fn has_gap_from(&self, id: StreamId) -> bool {
-        !self.is_empty() && self.max_deleted_id != StreamId::MIN && id <= self.max_deleted_id
-    }
-
-    /// How many entries there ever were up to this id, where no deletion has blurred that.
-    fn added_up_to(&self, id: StreamId) -> Option<u64> {
-        if self.entries_added == 0 {
-            return Some(0);
-        }
-        if id == self.last_id || (self.is_empty() && id < self.last_id) {
-            return Some(self.entries_added);
-        }
-        let first = self.first()?.id;
-        let has_gap = self.max_deleted_id != StreamId::MIN && self.max_deleted_id >= first;
-        if id > first || has_gap {
-            return None;
-        }
-        let before = self.entries_added.saturating_sub(self.len as u64);
-        Some(before + u64::from(id == first))
-    }
-
-    /// What a running comparison of replicas may look at by itself: a group, a consumer, a pending entry.
+    /// What a running comparison of replicas may look at by itself: a group, a consumer, a pending entry,
+    /// a producer's message.
     pub(in crate::value) fn group_parts(&self) -> usize {
-        self.groups.values().map(Group::parts).sum()
+        let messages = self.idempotency().map_or(0, Idempotency::parts);
+        self.groups.values().map(Group::parts).sum::<usize>() + messages
     }
 
     /// Appends some of these.
@@ -223,6 +199,9 @@ impl Stream {
                 group.write_parts(within, out);
             }
             start = end;
+        }
+        if let Some(idempotency) = self.idempotency().filter(|_| parts.end > start) {
+            idempotency.write_parts(parts.start.saturating_sub(start)..parts.end - start, out);
         }
     }
 }

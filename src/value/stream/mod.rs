@@ -11,13 +11,15 @@
 //!   trimming takes whole blocks, on every replica the same.
 //!
 //! Groups of consumers (`group.rs`) stand beside the blocks and refer to entries by id. What is deleted or
-//! trimmed may still be pending there.
+//! trimmed may still be pending there. So may the messages of idempotent producers (`idempotency.rs`).
 
 mod block;
 mod by_id;
 mod group;
 mod groups;
 mod id;
+mod idempotency;
+mod lag;
 mod packed;
 mod trim;
 
@@ -39,9 +41,10 @@ use packed::text_bytes;
 
 pub use block::StreamEntry;
 pub use group::{Consumer, Group, Pending};
-pub use groups::{Claim, Claimed};
+pub use groups::{Claim, Claimed, StreamRules};
 pub use id::StreamId;
-pub use trim::{Cut, Trim, TrimTo};
+pub use idempotency::{Idempotency, IdempotencyWindow};
+pub use trim::{Cut, References, Trim, TrimTo};
 
 /// Entries with ids that only grow.
 #[derive(Debug, Clone, Default)]
@@ -56,9 +59,40 @@ pub struct Stream {
     groups: BTreeMap<Box<[u8]>, Group>,
     /// Bytes of all groups.
     group_bytes: usize,
+    /// `None` while it has the default window and never had an idempotent producer.
+    idempotency: Option<Box<Idempotency>>,
 }
 
 impl Stream {
+    /// An empty stream. It keeps the idempotency window that the settings have now.
+    pub fn new(limits: &EncodingLimits) -> Stream {
+        let mut stream = Stream::default();
+        stream.set_idempotency(Idempotency::new(limits.stream_window));
+        stream
+    }
+
+    pub fn idempotency(&self) -> Option<&Idempotency> {
+        self.idempotency.as_deref()
+    }
+
+    /// The same for changing; the stream has one from now on.
+    pub fn idempotency_mut(&mut self) -> &mut Idempotency {
+        let default = || Box::new(Idempotency::new(IdempotencyWindow::DEFAULT));
+        self.idempotency.get_or_insert_with(default)
+    }
+
+    pub fn set_idempotency(&mut self, idempotency: Idempotency) {
+        self.idempotency = (!idempotency.is_default()).then(|| Box::new(idempotency));
+    }
+
+    /// Frees the producers' messages that have expired by this log time.
+    #[inline]
+    pub fn expire_messages(&mut self, now_ms: u64) {
+        if let Some(idempotency) = &mut self.idempotency {
+            idempotency.expire(now_ms);
+        }
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -224,6 +258,9 @@ impl Stream {
             put_field(name, out);
             group.write_parts(0..group.parts(), out);
         }
+        if let Some(idempotency) = &self.idempotency {
+            idempotency.write_parts(0..idempotency.parts(), out);
+        }
     }
 
     /// Appends what is known of the whole, and these blocks.
@@ -265,6 +302,15 @@ impl Stream {
         }
         Ok(stream)
     }
+
+    /// As [`Stream::read_image`], of a stream that has [`Stream::idempotency`].
+    pub(super) fn read_idempotent_image(
+        reader: &mut ImageReader<'_>,
+    ) -> Result<Stream, ImageError> {
+        let mut stream = Stream::read_image(reader)?;
+        stream.idempotency = Some(Box::new(Idempotency::read_image(reader)?));
+        Ok(stream)
+    }
 }
 
 impl Drop for Stream {
@@ -272,6 +318,9 @@ impl Drop for Stream {
     fn drop(&mut self) {
         if self.blocks.len() > FREED_HERE_MAX {
             discard(std::mem::take(&mut self.blocks));
+        }
+        if let Some(large) = self.idempotency.take_if(|one| one.parts() > FREED_HERE_MAX) {
+            discard(large);
         }
     }
 }
@@ -301,5 +350,6 @@ impl Kind for Stream {
             + self.entry_bytes
             + self.blocks.back().map_or(0, Block::spare_bytes)
             + self.group_bytes
+            + self.idempotency().map_or(0, Idempotency::heap_bytes)
     }
 }

@@ -142,11 +142,13 @@ impl Model {
             to,
             is_approximate,
             limit,
+            references: References::Keep,
         };
         let gone = streams.iter_mut().map(|stream| {
             let cut = stream.cut(&trim);
+            let is_nothing = cut.is_nothing();
             let gone = stream.trim(cut);
-            assert_eq!(cut.is_nothing(), gone == 0);
+            assert_eq!(is_nothing, gone == 0);
             gone
         });
         let gone: Vec<usize> = gone.collect();
@@ -223,7 +225,7 @@ fn equals_a_vector_of_entries() {
 }
 
 /// What a group is to be: who has which entries, since when and how often.
-type Held = BTreeMap<StreamId, (String, u64, u32)>;
+type Held = BTreeMap<StreamId, (String, u64, u64)>;
 
 fn held(group: &Group) -> Held {
     let pending = group.pending_from(StreamId::MIN);
@@ -272,11 +274,11 @@ fn a_group_equals_a_map() {
                 there.unwrap_or(id)
             };
             let action = draws.below(if step % 2000 < 1000 { 40 } else { 100 });
-            let count = 1 + draws.below(3) as u32;
+            let count = [1, 2, u32::MAX.into(), 1 << 40][draws.below(4)];
             for stream in &mut streams {
                 stream.change_group(b"g", |group| match action {
                     0..30 => group.give(name.as_bytes(), id, step, count, step),
-                    30..35 => group.repeat(id, step),
+                    30..35 => group.repeat(id, step, StreamRules::V2),
                     35 => drop(group.see(name.as_bytes(), step)),
                     36 if step % 7 == 0 => drop(group.leave(name.as_bytes())),
                     _ => assert_eq!(group.acknowledge(id), expected.contains_key(&id)),
@@ -316,11 +318,14 @@ fn a_pending_entry_takes_little() {
     let before = stream.heap_bytes();
     for n in 0..200_000 / 10 {
         let consumer = format!("consumer {}", n % 20);
-        let given = stream.deliver(b"g", consumer.as_bytes(), 10, true, n);
+        let given = stream.deliver(b"g", consumer.as_bytes(), 10, true, n, StreamRules::V2);
         assert!(given.is_some());
     }
     let group = stream.group(b"g").unwrap();
-    assert_eq!((group.pending(), stream.lag(group)), (200_000, Some(0)));
+    assert_eq!(
+        (group.pending(), stream.lag(group, StreamRules::V2)),
+        (200_000, Some(0))
+    );
     let each = (stream.heap_bytes() - before) / 200_000;
     assert!((48..60).contains(&each), "{each}");
 }
@@ -350,6 +355,7 @@ fn names_are_stored_once_and_memory_shrinks() {
         to: TrimTo::Length(length),
         is_approximate,
         limit: usize::MAX,
+        references: References::Keep,
     };
     let cut = stream.cut(&trim(1050, true));
     assert_eq!(stream.trim(cut), 48_900, "whole blocks");
@@ -384,7 +390,14 @@ fn a_forged_image_is_refused_or_harmless() {
     for group in ["g", "h"] {
         stream.put_group(group.as_bytes(), Group::new(StreamId::MIN, Some(0)));
         for consumer in ["one", "two"] {
-            stream.deliver(group.as_bytes(), consumer.as_bytes(), 20, true, 7);
+            stream.deliver(
+                group.as_bytes(),
+                consumer.as_bytes(),
+                20,
+                true,
+                7,
+                StreamRules::V2,
+            );
         }
     }
     let image = image_of(&stream);
@@ -412,7 +425,7 @@ fn a_forged_image_is_refused_or_harmless() {
         }
         let names: Vec<Box<[u8]>> = stream.groups().map(|(name, _)| name.into()).collect();
         for name in names {
-            stream.deliver(&name, b"three", 5, true, 8);
+            stream.deliver(&name, b"three", 5, true, 8, StreamRules::V2);
             stream.change_group(&name, |group| {
                 let held = held(group);
                 assert!(held.keys().step_by(2).all(|id| group.acknowledge(*id)));

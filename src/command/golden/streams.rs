@@ -1,0 +1,340 @@
+//! Random stream commands of Redis 8.8, with the same replies as that server, the same `DUMP` payloads in both
+//! directions, and the same state after its AOF.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::catalog::Change;
+use crate::clock::now_ms;
+use crate::command::{Rng, as_client_commands};
+use crate::resp::{Args, Decoded, Decoder};
+
+use super::fuzz::rounds;
+use super::grammar::{draw, draw_with, pick, with_args};
+use super::redis::Redis;
+use super::{Scene, render};
+
+/// Trimming with regard to groups, and released entries. For [`draw`].
+pub const REFERENCES: &[&str] = &[
+    "XADD a 99-* x y",
+    "XADD a 99-* x y",
+    "XADD a 99-* x y",
+    "XADD a [KEEPREF] [DELREF] [ACKED] MAXLEN [~] 6 99-* x y",
+    "XADD a ACKED MAXLEN [~] 2 99-* x y",
+    "XADD a ACKED MINID 99-12 99-* x y",
+    "XADD a DELREF MAXLEN ~ 4 [LIMIT 3] 99-* x y",
+    "XTRIM a MAXLEN [~] n [LIMIT n] ACKED",
+    "XTRIM a ACKED MAXLEN ~ 1 [LIMIT 3]",
+    "XTRIM a ACKED MINID [~] id",
+    "XTRIM a MINID [~] id DELREF [ACKED]",
+    "XTRIM a MAXLEN n [KEEPREF] [DELREF]",
+    "XDEL a id",
+    "XGROUP CREATE a g 0 MKSTREAM",
+    "XGROUP CREATE a group id [ENTRIESREAD n]",
+    "XGROUP SETID a group id [ENTRIESREAD n]",
+    "XGROUP DESTROY a h",
+    "XGROUP DELCONSUMER a g consumer",
+    "XREADGROUP GROUP g consumer [COUNT 2] STREAMS a >",
+    "XREADGROUP GROUP group consumer [COUNT 2] [NOACK] STREAMS a >",
+    "XACK a g id id id id id id",
+    "XNACK a g SILENT IDS 3 id id id [FORCE]",
+    "XNACK a g FATAL [FORCE] IDS 2 99-1 99-3",
+    "XNACK a group FAIL IDS 3 99-4 99-2 id [RETRYCOUNT i] [FORCE]",
+    "XCLAIM a g consumer 1000000 99-1 99-2 id [RETRYCOUNT i] [JUSTID]",
+    "XAUTOCLAIM a g consumer 1000000 - [COUNT 1] [JUSTID]",
+    "XPENDING a g",
+    "XPENDING a g [IDLE 1000000] - + 20",
+    "XINFO GROUPS a",
+    "XINFO GROUPS a",
+    "XRANGE a - +",
+];
+
+/// Writes about producers whose effect does not depend on the clock. For [`draw`].
+pub const WINDOWS: &[&str] = &[
+    "XCFGSET a IDMP-MAXSIZE n [IDMP-DURATION t]",
+    "XIDMPRECORD a consumer i 99-1",
+    "COPY a ab REPLACE",
+];
+
+/// The order in which released entries are claimed. None is deleted: `XREADGROUP` would forget it only here.
+const CLAIMS: &[&str] = &[
+    "XADD a 99-* x y",
+    "XGROUP CREATE a g 0 MKSTREAM",
+    "XREADGROUP GROUP g consumer [COUNT n] [NOACK] CLAIM 1000000 STREAMS a >",
+    "XREADGROUP GROUP g consumer COUNT 1 CLAIM 1000000 STREAMS a >",
+    "XREADGROUP GROUP g consumer STREAMS a 0",
+    "XNACK a g SILENT IDS 3 id id 99-2 [FORCE]",
+    "XNACK a g FAIL IDS 4 99-3 99-0 id 99-1 [RETRYCOUNT i]",
+    "XNACK a g FATAL IDS n id id",
+    "XACKDEL a g DELREF IDS 1 id",
+    "XPENDING a g - + 20",
+];
+
+/// Ids lie in the future, so that `*` gives the same on both sides and no message expires.
+const PRODUCERS: &[&str] = &[
+    "XADD key 9999999999999-* x y",
+    "XADD key NOMKSTREAM IDMP name name * x name",
+    "XADD key NOMKSTREAM IDMP name name [MAXLEN ~ count LIMIT 3] * x name",
+    "XADD key NOMKSTREAM IDMPAUTO name [MAXLEN count] * name name [name name]",
+    "XADD key NOMKSTREAM [IDMPAUTO name] IDMP name name 9999999999999-* x y",
+    "XTRIM key MAXLEN ~ count LIMIT 3",
+    "XCFGSET key [IDMP-DURATION count] [IDMP-MAXSIZE count] [IDMP-MAXSIZE]",
+    "XIDMPRECORD key name name entry",
+    "XINFO STREAM key",
+    "COPY key key REPLACE",
+];
+
+fn of_producers(rng: &mut Rng) -> Vec<String> {
+    draw_with(rng, PRODUCERS, |rng, kind| match kind {
+        "key" => pick(rng, &["a", "a", "a", "ab"]).into(),
+        "name" => pick(rng, &["p", "p", "p", "q", "q", "7", ""]).into(),
+        "count" => rng.below(5).to_string(),
+        "entry" => format!("9999999999999-{}", rng.below(8)),
+        word => word.into(),
+    })
+}
+
+type Grammar = fn(&mut Rng) -> Vec<String>;
+
+const GRAMMARS: [Grammar; 3] = [
+    of_producers,
+    |rng| draw(rng, REFERENCES),
+    |rng| draw(rng, CLAIMS),
+];
+
+/// A rendered reply without times, the radix tree, and the fields that are left out here while they have their
+/// defaults.
+fn comparable(command: &str, reply: &[u8]) -> String {
+    const DEFAULTS: [&str; 2] = [
+        ", \"idmp-duration\", :100, \"idmp-maxsize\", :100, \"pids-tracked\", :0, \"iids-tracked\", :0, \
+         \"iids-added\", :0, \"iids-duplicates\", :0",
+        ", \"nacked-count\", :0",
+    ];
+    let text = DEFAULTS.iter();
+    let text = text.fold(render::reply(reply), |text, one| text.replace(one, ""));
+    let items: Vec<&str> = text.split(", ").collect();
+    let shown = items.iter().enumerate().map(|(at, item)| {
+        let number = item
+            .strip_prefix(':')
+            .map(|item| item.trim_end_matches(']'));
+        let Some(number) = number.and_then(|number| number.parse::<i64>().ok()) else {
+            return item.to_string();
+        };
+        let name = items[at.saturating_sub(1)];
+        let is_idle = command == "XPENDING" && at % 4 == 2 && number >= 0;
+        let is_time = number.abs_diff(now_ms() as i64) < 3_600_000 || name.ends_with("-time\"");
+        match is_idle || is_time || name.contains("radix-tree") {
+            true => "*".into(),
+            // The lag of a group whose count is ahead of its stream is negative there.
+            false if name == "\"lag\"" => number.max(0).to_string(),
+            false => item.to_string(),
+        }
+    });
+    shown.collect::<Vec<_>>().join(", ")
+}
+
+const STATE: &str = "XINFO STREAM a FULL COUNT 0";
+
+fn state(reply: Vec<u8>) -> String {
+    comparable("XINFO", &reply)
+}
+
+/// Empties the server, and makes a scene with the same size of blocks.
+fn begin(redis: &mut Redis, seed: u64) -> Scene {
+    let (name, entries) = ("stream-node-max-entries", ["3", "100"][seed as usize % 2]);
+    redis.reset();
+    redis.run_line(&format!("CONFIG SET {name} {entries}"));
+    let mut scene = Scene::new();
+    let change = Change::of_settings(&[(name.into(), entries.into())]);
+    Arc::make_mut(&mut scene.catalog)
+        .apply(&change.to_bytes())
+        .unwrap();
+    scene.now_ms = now_ms();
+    scene
+}
+
+fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    let start = reply.iter().position(|byte| *byte == b'\n')? + 1;
+    reply.get(start..reply.len() - 2)
+}
+
+/// Runs up to 100 commands on both sides, those that `is_wanted`, and compares each reply and the state after it.
+fn play(
+    redis: &mut Redis,
+    scene: &mut Scene,
+    grammar: Grammar,
+    seed: u64,
+    is_wanted: fn(&str) -> bool,
+) -> Result<(), (String, String)> {
+    let (mut rng, mut history) = (Rng::new(seed), Vec::new());
+    for _ in 0..100 {
+        let words = grammar(&mut rng);
+        if !is_wanted(&words.join(" ")) {
+            continue;
+        }
+        history.push(words.join(" "));
+        scene.now_ms = now_ms();
+        let replies = with_args(&words, |args| [scene.run(args), redis.run(args)]);
+        let replies = replies.map(|reply| comparable(&words[0], &reply));
+        let states = [scene.run_line(STATE), redis.run_line(STATE)].map(state);
+        for [ours, theirs] in [replies, states] {
+            if ours != theirs {
+                let tail = history[history.len().saturating_sub(4)..].join("\n    ");
+                let report = format!("seed {seed}\n    {tail}\n  ours   {ours}\n  redis  {theirs}");
+                return Err((words[0].clone(), report));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn redis_8_answers_random_stream_commands_alike_and_exchanges_dumps() {
+    let Some(mut redis) = Redis::start_pinned("redis-8") else {
+        return;
+    };
+    let rounds = rounds().div_ceil(10).max(4);
+    let (mut differing, mut exchanged) = (BTreeMap::new(), 0);
+    for (seed, grammar) in (0..rounds).flat_map(|seed| GRAMMARS.map(|one| (seed, one))) {
+        let mut scene = begin(&mut redis, seed);
+        if let Err((command, report)) = play(&mut redis, &mut scene, grammar, seed, |_| true) {
+            differing.entry(command).or_insert(report);
+            continue;
+        }
+        let expected = state(scene.run_line(STATE));
+        let (ours, theirs) = (scene.run_line("DUMP a"), redis.run_line("DUMP a"));
+        let (Some(ours), Some(theirs)) = (bulk(&ours), bulk(&theirs)) else {
+            continue;
+        };
+        let restore = |payload| [&b"RESTORE"[..], b"a", b"0", payload, b"REPLACE"];
+        assert_eq!(
+            with_args(&restore(theirs), |args| scene.run(args)),
+            b"+OK\r\n"
+        );
+        assert_eq!(
+            with_args(&restore(ours), |args| redis.run(args)),
+            b"+OK\r\n"
+        );
+        assert_eq!(state(scene.run_line(STATE)), expected, "seed {seed}");
+        // Only the type of Redis 8.8 holds all counters. Both derive the same ones from an older type.
+        if ours[0] == 27 {
+            assert_eq!(state(redis.run_line(STATE)), expected, "seed {seed}");
+            exchanged += 1;
+        }
+        with_args(&restore(ours), |args| scene.run(args));
+        // Iids and the order of released entries show only in further commands.
+        // A restored stream has other blocks here, on which these trims depend.
+        let is_wanted = |line: &str| !line.contains('~') && !line.contains("ACKED");
+        if let Err((command, report)) = play(&mut redis, &mut scene, grammar, seed + 1, is_wanted) {
+            differing
+                .entry(command)
+                .or_insert(format!("after RESTORE, {report}"));
+        }
+    }
+    let report: Vec<String> = differing.into_values().collect();
+    assert!(report.is_empty(), "{}", report.join("\n"));
+    assert!(exchanged >= rounds);
+}
+
+/// Calls `each` with the commands of the AOF files that a server has now, the base first.
+fn each_in_aof(redis: &mut Redis, mut each: impl FnMut(Args<'_>)) {
+    let reply = String::from_utf8(redis.run_line("CONFIG GET dir")).unwrap();
+    let folder = std::path::Path::new(reply.lines().last().unwrap()).join("appendonlydir");
+    let manifest = std::fs::read_to_string(folder.join("appendonly.aof.manifest")).unwrap();
+    for line in manifest.lines().filter(|line| !line.contains("type h")) {
+        let bytes = std::fs::read(folder.join(line.split(' ').nth(1).unwrap())).unwrap();
+        let mut rest = &bytes[..];
+        while !rest.is_empty() {
+            let mut decoder = Decoder::default();
+            let Ok(Decoded::Request(length)) = decoder.decode(rest) else {
+                panic!("no command: {}", rest.escape_ascii());
+            };
+            let args = Args::new(rest, decoder.spans());
+            if !["select", "multi", "exec"]
+                .iter()
+                .any(|name| args.is(0, name))
+            {
+                each(args);
+            }
+            rest = &rest[length..];
+        }
+    }
+}
+
+/// An AOF holds what a replica is sent, after the commands of a rewrite.
+#[test]
+fn redis_8_is_replayed_from_its_aof() {
+    let Some(mut redis) = Redis::start_pinned("redis-8") else {
+        return;
+    };
+    let run = |scene: &mut Scene, args: Args<'_>| {
+        let reply = scene.run(args);
+        let words: Vec<_> = args.iter_from(0).map(String::from_utf8_lossy).collect();
+        assert!(
+            !reply.starts_with(b"-"),
+            "{words:?}: {}",
+            reply.escape_ascii()
+        );
+    };
+    // A rewrite does not keep the counters.
+    let without_counters = |reply| {
+        let text = state(reply);
+        let Some((head, tail)) = text.split_once(", \"iids-added\"") else {
+            return text;
+        };
+        format!("{head}{}", &tail[tail.find(", \"entries\"").unwrap()..])
+    };
+    redis.run_line("CONFIG SET aof-use-rdb-preamble no appendfsync always");
+    for seed in 0..6 {
+        let (mut rng, grammar) = (Rng::new(seed), GRAMMARS[seed as usize / 4 * 2]);
+        let [mut client, mut replica] = [(); 2].map(|()| begin(&mut redis, 2 * seed));
+        // At time 0 a scene runs commands as those of a source.
+        replica.now_ms = 0;
+        for step in 0..150 {
+            if step == 50 {
+                redis.run_line("CONFIG SET appendonly no");
+                redis.run_line("CONFIG SET appendonly yes");
+                let is_done = |info: &str| {
+                    info.contains("aof_rewrite_in_progress:0")
+                        && info.contains("aof_rewrite_scheduled:0")
+                };
+                while !is_done(&render::reply(&redis.run_line("INFO persistence"))) {
+                    std::thread::sleep(std::time::Duration::from_millis(10));
+                }
+            }
+            let words = grammar(&mut rng);
+            // Redis does not log that a consumer reads its own entries again, and a rewrite leaves out the
+            // messages whose entries are trimmed.
+            let line = words.join(" ");
+            if !line.ends_with("STREAMS a 0") && (step >= 50 || !line.contains("MAXLEN")) {
+                with_args(&words, |args| redis.run(args));
+            }
+        }
+        client.now_ms = now_ms();
+        each_in_aof(&mut redis, |args| {
+            run(&mut replica, args);
+            match as_client_commands(args) {
+                None => run(&mut client, args),
+                Some(commands) => {
+                    for words in commands {
+                        with_args(&words, |args| run(&mut client, args));
+                    }
+                }
+            }
+        });
+        let expected = without_counters(redis.run_line(STATE));
+        assert_eq!(
+            without_counters(client.run_line(STATE)),
+            expected,
+            "seed {seed}"
+        );
+        // Delivery times cannot be compared at time 0.
+        if seed < 4 {
+            assert_eq!(
+                without_counters(replica.run_line(STATE)),
+                expected,
+                "seed {seed}"
+            );
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! What golden scripts cannot show: cluster version 1, stored state, and commands of a source.
+
+use std::sync::Arc;
+
+use crate::catalog::{Change, version};
+use crate::command::golden::Scene;
+use crate::command::golden::grammar::with_args;
+use crate::keyspace::Keyspace;
+use crate::value::{ImageReader, Value};
+
+/// Runs commands, separated by `; `, and answers the last reply with blanks for its line ends.
+fn run(scene: &mut Scene, lines: &str) -> String {
+    let replies = lines.split("; ").map(|line| scene.run_line(line));
+    let last = replies.collect::<Vec<_>>().pop().unwrap();
+    String::from_utf8_lossy(&last).replace("\r\n", " ")
+}
+
+fn image(scene: &Scene, key: &str) -> Vec<u8> {
+    let mut image = Vec::new();
+    let entry = scene.keyspace.db(0).peek(key.as_bytes(), 0).unwrap();
+    entry.value().write_image(&mut image);
+    image
+}
+
+fn dump(scene: &mut Scene) -> Vec<u8> {
+    let reply = scene.run_line("DUMP s");
+    let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
+    reply[start..reply.len() - 2].to_vec()
+}
+
+fn restore(scene: &mut Scene, payload: &[u8]) {
+    let words = [b"RESTORE", &b"s"[..], b"0", payload, b"REPLACE"];
+    assert_eq!(with_args(&words, |args| scene.run(args)), b"+OK\r\n");
+}
+
+/// Five entries, of which a group has read two.
+const READ_TWO: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
+    XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >";
+
+/// Uses all that cluster version 2 adds to a stream.
+const NEW_STATE: &str = "XNACK s g FATAL IDS 1 2; XNACK s g FAIL IDS 1 1; XCFGSET s IDMP-MAXSIZE 7; \
+    XADD s IDMP p one * a 1; XADD s IDMP p two * a 1; XADD s IDMPAUTO q * a 1; XADD s IDMP p one * a 1";
+
+#[test]
+fn version_1_keeps_its_replies() {
+    const INVALID: &str = "-ERR Invalid stream ID";
+    #[rustfmt::skip]
+    let cases = [
+        ("XADD s KEEPREF 6 a 1", INVALID, "6-0"),
+        ("XADD s DELREF MAXLEN 1 6 a 1", INVALID, "6-0"),
+        ("XADD s IDMP p i * a 1", INVALID, "1700000000000-0"),
+        ("XADD s IDMPAUTO p * a 1", INVALID, "1700000000000-0"),
+        ("XTRIM s MAXLEN 1 ACKED", "-ERR syntax error ", ":0"),
+        ("XTRIM s LIMIT 0", "without the special ~ option", "with a trimming strategy"),
+        ("XREAD STREAMS s s 0", "an ID or '$'", "an ID, '+', or '$'"),
+        ("XREADGROUP GROUP g c STREAMS s +", INVALID, "The + ID is meaningless"),
+        ("XTRIM s MAXLEN 1; XREADGROUP GROUP g c STREAMS s >; XINFO GROUPS s", "read :3 $3 lag :2", "read :5 $3 lag :0"),
+        ("XTRIM s MAXLEN 1; XINFO GROUPS s", "lag :3", "lag :1"),
+        ("XTRIM s MAXLEN 0; XINFO STREAM s FULL", "lag :3", "lag :0"),
+        ("XDEL s 5; XGROUP SETID s g 5; XGROUP SETID s g 1 ENTRIESREAD 9; XINFO GROUPS s", "read :9", "read :5"),
+        ("XGROUP CREATE s h 0 ENTRIESREAD 9; XINFO GROUPS s", "read :9", "read :5"),
+        ("XCLAIM s g c 0 1 RETRYCOUNT 5000000000; XPENDING s g - + 1", ":4294967295", ":5000000000"),
+        ("XCLAIM s g c 0 1 RETRYCOUNT 4294967295; XCLAIM s g c 0 1; XPENDING s g - + 1", ":4294967295", ":4294967296"),
+        ("XCLAIM s g c 0 1 RETRYCOUNT 4294967295; XREADGROUP GROUP g c STREAMS s 0; XPENDING s g - + 1", ":4294967295", ":4294967296"),
+    ];
+    for (lines, old, new) in cases {
+        for (version, expected) in [(version::FIRST, old), (version::SECOND, new)] {
+            let mut scene = Scene::at_version(version);
+            run(&mut scene, READ_TWO);
+            let reply = run(&mut scene, lines);
+            assert!(
+                reply.contains(expected),
+                "{lines} at version {version}: {reply}"
+            );
+        }
+    }
+}
+
+#[test]
+fn version_1_restores_as_before() {
+    let (mut new, mut old) = (Scene::new(), Scene::at_version(version::FIRST));
+    run(&mut new, READ_TWO);
+    run(&mut new, "XGROUP SETID s g 5");
+    let plain = dump(&mut new);
+    for (scene, read) in [(&mut old, "read $-1"), (&mut new, "read :5")] {
+        restore(scene, &plain);
+        assert!(run(scene, "XINFO GROUPS s").contains(read));
+    }
+    run(&mut new, NEW_STATE);
+    restore(&mut old, &dump(&mut new));
+    assert_eq!(
+        run(&mut old, "XPENDING s g 2 + 1"),
+        "*1 *4 $3 2-0 $8 released :1700000000000 :4294967295 "
+    );
+    assert!(!run(&mut old, "XINFO STREAM s").contains("idmp"));
+}
+
+#[test]
+fn a_stream_without_new_state_has_the_image_and_dump_of_version_1() {
+    let (mut new, mut old) = (Scene::new(), Scene::at_version(version::FIRST));
+    run(&mut old, READ_TWO);
+    run(&mut old, "XCLAIM s g c 0 1 RETRYCOUNT 3");
+    run(&mut new, READ_TWO);
+    run(
+        &mut new,
+        "XNACK s g FATAL IDS 1 1; XCLAIM s g c 0 1 RETRYCOUNT 3",
+    );
+    assert_eq!(image(&new, "s"), image(&old, "s"));
+    assert_eq!(dump(&mut new), dump(&mut old));
+}
+
+#[test]
+fn new_state_is_in_images_copies_dumps_and_the_memory_count() {
+    let mut scene = Scene::new();
+    run(&mut scene, READ_TWO);
+    let bytes = |scene: &Scene| scene.keyspace.db(0).peek(b"s", 0).unwrap().bytes();
+    let before = bytes(&scene);
+    run(&mut scene, NEW_STATE);
+    assert!(bytes(&scene) > before + 1000);
+    let expected = image(&scene, "s");
+
+    let (mut reader, mut again) = (ImageReader::new(&expected), Vec::new());
+    Value::read_image(&mut reader)
+        .unwrap()
+        .write_image(&mut again);
+    assert!(reader.rest().is_empty() && again == expected);
+    for end in 0..expected.len() {
+        assert!(Value::read_image(&mut ImageReader::new(&expected[..end])).is_err());
+    }
+    run(&mut scene, "COPY s copy");
+    assert_eq!(image(&scene, "copy"), expected);
+    let payload = dump(&mut scene);
+    restore(&mut scene, &payload);
+    assert_eq!(image(&scene, "s"), expected);
+
+    let full = bytes(&scene);
+    scene.now_ms += 100_000;
+    run(&mut scene, "XADD s * a 1");
+    assert!(bytes(&scene) < full - 1000, "expired messages are freed");
+    Keyspace::check_bytes(&scene.keyspace);
+}
+
+#[test]
+fn digests_of_a_large_stream_cover_its_producers() {
+    let samples = |odd: usize| {
+        let mut scene = Scene::new();
+        run(&mut scene, "XADD s * a 1; XCFGSET s IDMP-MAXSIZE 10000");
+        for number in 0..5000 {
+            let mark = if number == odd { "b" } else { "a" };
+            run(
+                &mut scene,
+                &format!("XIDMPRECORD s p {mark}{number} 1700000000000"),
+            );
+        }
+        let value = Value::read_image(&mut ImageReader::new(&image(&scene, "s"))).unwrap();
+        let sample = |turn| {
+            let mut out = Vec::new();
+            value.write_sample(turn, &mut out);
+            out
+        };
+        (0..100).map(sample).collect::<Vec<_>>()
+    };
+    let plain = samples(usize::MAX);
+    assert!(plain[0] != plain[1], "it is sampled in parts");
+    assert!([0, 2500, 4999].into_iter().all(|odd| samples(odd) != plain));
+}
+
+#[test]
+fn a_new_stream_takes_its_window_from_the_settings() {
+    let mut scene = Scene::new();
+    run(&mut scene, "XADD old * a 1");
+    let settings = [("stream-idmp-duration", "7"), ("stream-idmp-maxsize", "8")];
+    let change = Change::of_settings(&settings.map(|(name, value)| (name.into(), value.into())));
+    Arc::make_mut(&mut scene.catalog)
+        .apply(&change.to_bytes())
+        .unwrap();
+    run(
+        &mut scene,
+        "XADD added * a 1; XGROUP CREATE made g 0 MKSTREAM; XADD old IDMP p i * a 1",
+    );
+    for (key, duration, size) in [("added", 7, 8), ("made", 7, 8), ("old", 100, 100)] {
+        let expected = format!("duration :{duration} $12 idmp-maxsize :{size} ");
+        assert!(run(&mut scene, &format!("XINFO STREAM {key}")).contains(&expected));
+    }
+}
+
+#[test]
+fn a_duplicate_is_no_event_and_is_not_propagated() {
+    let mut scene = Scene::new();
+    run(&mut scene, "XADD s IDMP p i * a 1");
+    let (_, sent) = scene.passed.mutation_at(0).next().unwrap();
+    assert!(!String::from_utf8_lossy(sent).contains("IDMP"));
+    run(&mut scene, "XADD s IDMP p i * a 1");
+    assert!(scene.changes.is_empty() && scene.passed.mutation_at(0).next().is_none());
+}
+
+#[test]
+fn a_source_decides_what_is_a_duplicate() {
+    let mut scene = Scene::new();
+    // At time 0 a scene runs commands as those of a source.
+    scene.now_ms = 0;
+    run(
+        &mut scene,
+        "XADD s IDMP p i 1 a 1; XADD s IDMP p i 2 a 1; XADD s IDMP p forgotten * a 1",
+    );
+    assert_eq!(run(&mut scene, "XLEN s"), ":2 ");
+    assert_eq!(run(&mut scene, "XADD s IDMP p i * a 1"), "$3 2-0 ");
+
+    let mut old = Scene::at_version(version::FIRST);
+    old.now_ms = 0;
+    let line = "XADD s MAXLEN = 1 LIMIT 1 3 a 1; XLEN s";
+    assert_eq!([run(&mut scene, line), run(&mut old, line)], [":1 ", ":0 "]);
+}

@@ -1,0 +1,81 @@
+//! How far a consumer group has read: `entries-read` and `lag` of `XINFO GROUPS`.
+//!
+//! A group counts the entries that it is given. The count is exact while no entry ahead of the group is
+//! deleted or trimmed. Otherwise it is derived from the stream's own counters, which works only at the two
+//! ends of the stream.
+
+use super::{Group, Stream, StreamId, StreamRules};
+
+impl Stream {
+    /// How many entries a group has not been given, where that is known.
+    pub fn lag(&self, group: &Group, rules: StreamRules) -> Option<u64> {
+        if self.entries_added == 0 {
+            return Some(0);
+        }
+        if rules == StreamRules::V2 {
+            let Some(first) = self.first() else {
+                return Some(0);
+            };
+            if group.last_id.max(self.max_deleted_id) < first.id {
+                return Some(self.len as u64);
+            }
+        }
+        let read = match group.entries_read {
+            Some(read) if !self.has_gap_from(group.last_id) => Some(read),
+            _ => self.added_up_to(group.last_id, rules),
+        };
+        Some(self.entries_added.saturating_sub(read?))
+    }
+
+    /// A group's `entries-read` once it has been given these entries.
+    pub(super) fn read_after(
+        &self,
+        group: &Group,
+        ids: &[StreamId],
+        rules: StreamRules,
+    ) -> Option<u64> {
+        let first = self.first().map_or(StreamId::MIN, |first| first.id);
+        let (mut read, mut previous) = (group.entries_read, group.last_id);
+        for id in ids {
+            let skips_nothing = match rules {
+                StreamRules::V1 => !self.has_gap_from(*id),
+                StreamRules::V2 => previous >= first && !self.has_gap_from(previous),
+            };
+            read = match read {
+                Some(read) if skips_nothing => Some(read.saturating_add(1)),
+                _ if self.entries_added > 0 => self.added_up_to(*id, rules),
+                read => read,
+            };
+            previous = *id;
+        }
+        read
+    }
+
+    /// How many entries there ever were up to this id, where no deletion has blurred that.
+    pub fn added_up_to(&self, id: StreamId, rules: StreamRules) -> Option<u64> {
+        if self.entries_added == 0 {
+            return Some(0);
+        }
+        if self.is_empty() && id <= self.last_id {
+            return Some(self.entries_added);
+        }
+        if rules == StreamRules::V2 && id != StreamId::MIN && id < self.max_deleted_id {
+            return None;
+        }
+        if id == self.last_id {
+            return Some(self.entries_added);
+        }
+        let first = self.first()?.id;
+        let has_gap = self.max_deleted_id != StreamId::MIN && self.max_deleted_id >= first;
+        if id > first || has_gap {
+            return None;
+        }
+        let before = self.entries_added.saturating_sub(self.len as u64);
+        Some(before + u64::from(id == first))
+    }
+
+    /// Whether an entry with this id, or a later one, was deleted.
+    fn has_gap_from(&self, id: StreamId) -> bool {
+        !self.is_empty() && self.max_deleted_id != StreamId::MIN && id <= self.max_deleted_id
+    }
+}
