@@ -40,16 +40,30 @@ pub struct Waits {
     /// The arguments with which the request runs again, where they are others than it came with: what
     /// they mean at its own place in the log (the id `$` of `XREAD`). The name is left out.
     pub again: Option<Again>,
-    /// When a request that has found nothing may find something though nobody changes its keys, if ever: then it
-    /// runs again.
-    pub ripens: Option<Ripens>,
+    /// What else ends the wait of a consumer of a group.
+    pub group_reader: Option<GroupReader>,
 }
 
 /// See [`Waits::again`].
 pub type Again = fn(&Context<'_>, Args<'_>) -> Vec<Vec<u8>>;
 
-/// See [`Waits::ripens`]. In Unix ms.
-pub type Ripens = fn(&Context<'_>, Args<'_>) -> Option<u64>;
+/// See [`GroupReader::error`].
+pub type LineError = fn(Option<ValueRef<'_>>, &[u8], &[u8]) -> Option<Error>;
+
+/// A consumer's wait also ends when its group is gone, and when a pending entry has been idle for long enough.
+#[derive(Debug)]
+pub struct GroupReader {
+    /// The error for the requests of a line, given the value, the key and the line's name. It is their reply
+    /// even if the group is back by the time that they run again and find nothing.
+    pub error: LineError,
+    /// When a request that has found nothing may find something though nobody changes its keys, in Unix ms:
+    /// then it runs again.
+    pub ripens: fn(&Context<'_>, Args<'_>) -> Option<u64>,
+    /// For how long an entry has to be idle before the request claims it; `None`: it claims nothing.
+    pub min_idle_ms: fn(Args<'_>) -> Option<u64>,
+    /// No entry of a line's group was delivered before this time, in Unix ms.
+    pub pending_since_ms: fn(Option<ValueRef<'_>>, &[u8]) -> Option<u64>,
+}
 
 /// A timeout in seconds and parts of them, as ms.
 ///

@@ -262,7 +262,7 @@ const TAKING: &[&str] = &[
 ];
 
 /// Commands on a stream of which somebody hears who waits for it.
-const ADDING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy"];
+const ADDING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
 
 /// What a command is.
 #[derive(Debug)]
@@ -418,7 +418,8 @@ impl Spec {
         TAKING.contains(&self.name)
     }
 
-    /// Whether what it changes may serve somebody who waits: no value of these other groups does.
+    /// Whether what it changes may serve somebody who waits: no value of these other groups does. They may still
+    /// replace or remove a stream that a consumer waits for.
     pub fn may_serve_waiters(&self) -> bool {
         use Group::{Bitmap, Hash, HyperLogLog, Set, String};
         match self.group {

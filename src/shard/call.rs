@@ -9,7 +9,9 @@ use crate::slot::{shard_of, slot_of};
 use super::delivery::{CommandId, WaiterId};
 use super::execute::Host;
 use super::loan::ShardMessage;
-use super::waiting::{Answer, Call, Cause, Ending, Key, News, Ready, Stage, Then, Waiter, Word};
+use super::waiting::{
+    Answer, Call, Cause, DEMOTED, Ending, Key, News, Ready, Stage, Then, Waiter, Wake, Word,
+};
 use super::worker::Shard;
 
 impl Shard {
@@ -52,19 +54,29 @@ impl Shard {
         }
         let entry = self.keyspace.db(key.0 as usize).peek(&key.1, 0);
         let value = entry.map(|entry| entry.value());
-        for (waiter, home) in self.waiting.lines.call(&key, value) {
+        for (waiter, home, wake) in self.waiting.lines.call(&key, value) {
+            let cause = cause.filter(|_| !matches!(wake, Wake::After(_)));
             let cause = cause.map(|id| {
                 self.waiting.holds.add(id);
                 Cause { shard: self.id, id }
             });
             match home == self.id {
-                true => self.call(waiter, cause, host),
-                false => host.send(home, ShardMessage::Waiting(News::Call(waiter, cause))),
+                true => self.call(waiter, wake, cause, host),
+                false => host.send(home, ShardMessage::Waiting(News::Call(waiter, wake, cause))),
             }
         }
     }
 
-    fn call(&mut self, waiter: WaiterId, cause: Option<Cause>, host: &mut impl Host) {
+    fn call(&mut self, waiter: WaiterId, wake: Wake, cause: Option<Cause>, host: &mut impl Host) {
+        match wake {
+            Wake::Now => {}
+            Wake::Fail(error) => self.waiting.waiters.fail_if_unserved(waiter, error),
+            Wake::After(left_ms) => {
+                // Never a part of a millisecond too early.
+                let ripe_ms = clock::steady_ms().saturating_add(left_ms + 1);
+                return self.waiting.waiters.hasten(waiter, ripe_ms);
+            }
+        }
         if !self.waiting.waiters.call(waiter, cause) {
             self.calm(cause.into_iter().collect(), host);
         }
@@ -121,7 +133,7 @@ impl Shard {
                     };
                     self.hear(&word, None, host);
                 }
-                News::Call(waiter, cause) => self.call(waiter, cause, host),
+                News::Call(waiter, wake, cause) => self.call(waiter, wake, cause, host),
                 News::Calm(id) => self.calm(vec![Cause { shard: self.id, id }], host),
             }
         }
@@ -216,6 +228,11 @@ impl Shard {
 
     /// Ends the waits whose time is over, and calls those that may find something by now.
     pub fn end_waits_due(&mut self, host: &mut impl Host) {
+        if self.is_demoted() {
+            for id in self.waiting.waiters.take_demoted() {
+                self.end_wait(id, Ending::Failed(DEMOTED), host);
+            }
+        }
         let now_ms = clock::steady_ms();
         self.waiting.waiters.call_ripe(now_ms);
         while let Some(id) = self.waiting.waiters.pop_due(now_ms) {
@@ -230,7 +247,16 @@ impl Shard {
     /// When the next wait's time is over, on the steady clock.
     #[inline]
     pub fn next_wait_due_ms(&self) -> Option<u64> {
-        self.waiting.waiters.first_due_ms()
+        match self.is_demoted() {
+            true => Some(0),
+            false => self.waiting.waiters.first_due_ms(),
+        }
+    }
+
+    /// Whether the cluster has begun to follow another server since somebody began to wait.
+    #[inline]
+    fn is_demoted(&self) -> bool {
+        self.waiting.waiters.any_on_primary() && self.catalog.follows()
     }
 
     /// How many keys are waited for, and how many clients with a timeout have their home here.

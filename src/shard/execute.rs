@@ -204,7 +204,7 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let spec = command.spec;
-        match spec.waits.is_some() || (self.waiting.is_anybody() && spec.may_serve_waiters()) {
+        match spec.waits.is_some() || (self.waiting.is_anybody() && self.may_end_waits(command)) {
             true => self.execute_among_waiters(command, others, host),
             false => self.run_command(command, others, host),
         }

@@ -1,7 +1,7 @@
 //! Stands between a command and its host: keeps the reply back, and notes what may serve a waiter.
 
 use crate::acl::User;
-use crate::command::{At, Denied, Listener, Spec};
+use crate::command::{At, Denied, Group, Listener, Spec};
 use crate::keyspace::{Change, Event, Events, OrderSlice};
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply};
@@ -19,6 +19,7 @@ const MAKES_READY: Events = Events::of(&[
     Event::Written,
     Event::Removed,
     Event::Expired,
+    Event::Evicted,
     Event::Flushed,
     Event::Swapped,
 ]);
@@ -73,8 +74,14 @@ impl<H: Host> Host for Heard<'_, H> {
         args: Args<'_>,
         mut changes: Vec<Change>,
     ) {
-        let serving = changes.iter().filter(|_| spec.may_serve_waiters());
-        for change in serving {
+        let may_serve = spec.may_serve_waiters();
+        let may_end_wait = |change: &&Change| match change.event {
+            Event::Expired => true,
+            // What was there may have been a stream.
+            Event::Written | Event::Removed => may_serve || spec.group != Group::Stream,
+            _ => may_serve,
+        };
+        for change in changes.iter().filter(may_end_wait) {
             let ready = match change.event {
                 Event::Flushed | Event::Swapped => Ready::Database(change.db),
                 event if MAKES_READY.has(event) => {

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 
 use crate::clock;
-use crate::command::{Context, READ_ONLY, Rng, Route, mutation};
+use crate::command::{Context, Group, READ_ONLY, Rng, Route, mutation};
 use crate::config::Durability;
 use crate::keyspace::Keyspace;
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply, encode_error};
 use crate::slot::shard_of;
+use crate::value::Stream;
 
 use super::call::ended;
 use super::delivery::{Caller, CommandId, Local, WaiterId};
 use super::execute::{Command, Host, Means, answer};
 use super::heard::Heard;
-use super::waiting::{Answer, Cause, Ending, Key, Place, Ready, Stage, Then, Waiter, Word};
+use super::waiting::{
+    Answer, Cause, DEMOTED, Ending, Key, Place, Ready, Stage, Then, Waiter, Word,
+};
 use super::worker::Shard;
 
 /// What a request asks for that may have to wait.
@@ -22,6 +25,8 @@ struct Request {
     caller: Caller,
     keys: Arc<[Key]>,
     line: Vec<u8>,
+    /// See [`Place::min_idle_ms`].
+    min_idle_ms: Option<u64>,
     /// 0: for ever.
     timeout_ms: u64,
     /// It is a write that came as a read: it asks whether it has to wait, and does not run.
@@ -29,6 +34,30 @@ struct Request {
 }
 
 impl Shard {
+    /// Whether a command that is about to run may end somebody's wait. Writes of other types do so only where
+    /// they replace a stream, so they keep the fast path unless one of their keys holds one.
+    pub(super) fn may_end_waits(&mut self, command: &Command<'_>) -> bool {
+        let spec = command.spec;
+        if spec.may_serve_waiters() {
+            return true;
+        }
+        if !spec.writes() || !self.waiting.may_have_group_readers() {
+            return false;
+        }
+        let database = self.keyspace.db(command.head.db.into());
+        let mut may_remove_stream = false;
+        if let Some(args) = mutation::args(command.bytes, command.head, &mut self.spans) {
+            spec.each_key(args, |at| {
+                let entry = database.peek(args.get(at), 0);
+                may_remove_stream |= entry.is_some_and(|entry| {
+                    entry.read::<Stream>().is_some()
+                        && (spec.group != Group::Stream || entry.is_expired(command.now_ms))
+                });
+            });
+        }
+        may_remove_stream
+    }
+
     /// Runs a command that may wait, or whose changes somebody may wait for.
     #[cold]
     pub(super) fn execute_among_waiters(
@@ -61,7 +90,7 @@ impl Shard {
     }
 
     /// A write of a client does not run, since the cluster follows another server: it was taken before its node
-    /// had heard of that. Who waits for a key goes on waiting.
+    /// had heard of that. A wait that it was proposed for ends.
     #[cold]
     pub(super) fn refuse(&mut self, command: &Command<'_>, host: &mut impl Host) {
         let is_own = match command.head.slot {
@@ -73,6 +102,7 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
+            self.waiting.waiters.fail_if_unserved(id, DEMOTED);
             let (place, answer) = self.wait_on(id, command, host);
             let word = Word {
                 place,
@@ -97,10 +127,12 @@ impl Shard {
                 keys.push((command.head.db, args.get(at).to_vec()));
             }
         });
+        let reader = waits.group_reader.as_ref();
         Some(Request {
             caller: *caller,
             keys: keys.into(),
             line: (waits.line)(args),
+            min_idle_ms: reader.and_then(|reader| (reader.min_idle_ms)(args)),
             timeout_ms,
             only_looks: caller.read && command.spec.route == Route::Write,
         })
@@ -129,6 +161,8 @@ impl Shard {
             command: self.command_again(command),
             keys: request.keys,
             line: request.line.into(),
+            min_idle_ms: request.min_idle_ms,
+            began_on_primary: !self.catalog.follows(),
             level: match command.local {
                 Some(local) if !request.caller.read => Some(level_of(local)),
                 _ => None,
@@ -165,12 +199,16 @@ impl Shard {
 
     /// When a command that has found nothing is to run again though no key changes, on the steady clock.
     fn ripe_ms(&mut self, command: &Command<'_>) -> Option<u64> {
-        let ripens = command.spec.waits?.ripens?;
+        let ripens = command.spec.waits?.group_reader.as_ref()?.ripens;
         let left_ms = self.ask(command, |context, args| {
             Some(ripens(context, args)?.saturating_sub(context.now_ms))
         });
         // Never a part of a millisecond too early.
-        Some(clock::steady_ms().saturating_add(left_ms??) + 1)
+        Some(
+            clock::steady_ms()
+                .saturating_add(left_ms??)
+                .saturating_add(1),
+        )
     }
 
     /// Asks something of a command that has just run, and of what it has left.

@@ -20,7 +20,7 @@ pub(super) const TIMEOUT_LAST: Waits = Waits {
     line: |_| Vec::new(),
     marks: false,
     again: None,
-    ripens: None,
+    group_reader: None,
 };
 
 /// The timeout is the first argument.

@@ -23,7 +23,7 @@ pub(super) const WAITS: Waits = Waits {
     line: |_| Vec::new(),
     marks: false,
     again: Some(again),
-    ripens: None,
+    group_reader: None,
 };
 
 /// The arguments with the ids that `$` and `+` mean now: whatever comes from here on is behind them.

@@ -3,11 +3,11 @@
 //! Where there is nothing new, a request with `BLOCK` waits as `command/blocking.rs` says. Those of one group
 //! wait in one line: each entry goes to one of them.
 
-use crate::command::blocking::Waits;
+use crate::command::blocking::{GroupReader, Waits};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
-use crate::value::{Claim, Pending, Stream, StreamId, StreamRules, ValueRef};
+use crate::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRef};
 
 use super::request::{Reader, Request, reply};
 use super::{JOINED, ids, rules};
@@ -48,8 +48,23 @@ pub(super) const WAITS: Waits = Waits {
     },
     marks: true,
     again: None,
-    ripens: Some(ripens),
+    group_reader: Some(GroupReader {
+        error: |value, key, line| group_of(value, key, line).err(),
+        ripens,
+        min_idle_ms: |args| Request::parse(args, true, 0).ok()?.claims_ms,
+        pending_since_ms: |value, line| group_of(value, b"", line).ok()?.pending_since_ms(),
+    }),
 };
+
+/// The group that a line waits for, or the error of a request that finds this value.
+fn group_of<'v>(value: Option<ValueRef<'v>>, key: &[u8], line: &[u8]) -> Result<&'v Group, Error> {
+    let name = line.get(1..).unwrap_or_default();
+    match value {
+        Some(ValueRef::Stream(stream)) => stream.group(name).ok_or_else(|| no_group(key, name)),
+        Some(_) => Err(Error::WRONG_TYPE),
+        None => Err(no_group(key, name)),
+    }
+}
 
 fn no_group(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());

@@ -38,8 +38,7 @@ impl Engine {
     /// Proposes the commands of waiters that were called. Answers whether there were any.
     pub(super) fn propose_calls(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
-        // What comes of a server that is followed is for nobody here.
-        let is_paused = self.is_paused() || self.catalog.follows();
+        let is_paused = self.is_paused();
         while self.has_room()
             && let Some(shard) = &mut self.shard
             && let Some(call) = shard.next_call(is_paused)

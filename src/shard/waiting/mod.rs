@@ -17,6 +17,8 @@
 //! - Waiters are named by the place of their first command. So a line is in the order of coming, and who
 //!   was called in vain keeps its place.
 //! - Behind each change of a key, as many of its line are called as its value may serve.
+//! - A consumer of a group is also called when its group is gone. One that claims idle entries has a timer, which a
+//!   change of the key brings forward where an entry may become idle earlier.
 //! - A waiter whose command is under way stays until that has come back: its time may be over by then, but
 //!   what was popped for it finds it.
 //! - The reply of a command waits until those that it called are answered, or wait on. So a chain of
@@ -37,8 +39,8 @@ use crate::command::Spec;
 use super::delivery::{CommandId, WaiterId};
 
 pub use holds::{Answer, Holds, Then};
-pub use lines::Lines;
-pub use waiters::{Call, Ending, Stage, Waiter, Waiters};
+pub use lines::{Lines, Wake};
+pub use waiters::{Call, DEMOTED, Ending, Stage, Waiter, Waiters};
 
 /// A database and a key.
 pub type Key = (u8, Vec<u8>);
@@ -84,6 +86,8 @@ pub struct Place {
     pub keys: Arc<[Key]>,
     /// Which line it is, see [`Waits::line`](crate::command::Waits::line).
     pub line: Arc<[u8]>,
+    /// It claims pending entries that are idle for so long.
+    pub min_idle_ms: Option<u64>,
     /// It stands there, and is not called; else it leaves.
     pub stands: bool,
 }
@@ -105,7 +109,7 @@ pub enum News {
     /// A waiter leaves the lines.
     Leaves(Place),
     /// To its home: a waiter is called.
-    Call(WaiterId, Option<Cause>),
+    Call(WaiterId, Wake, Option<Cause>),
     /// All that the sender called for the command with this place have been answered.
     Calm(CommandId),
 }
@@ -115,6 +119,11 @@ impl Waiting {
     #[inline]
     pub fn is_anybody(&self) -> bool {
         !self.lines.is_empty() || self.lenders.iter().any(|lender| lender.1)
+    }
+
+    /// Whether a consumer of a group may wait for a key of the command that runs next.
+    pub fn may_have_group_readers(&self) -> bool {
+        self.lines.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
     }
 
     /// Whether somebody waits for a key of this shard.

@@ -19,12 +19,15 @@ pub struct Waiter {
     pub command: Arc<[u8]>,
     pub keys: Arc<[Key]>,
     pub line: Arc<[u8]>,
+    /// See [`Place::min_idle_ms`].
+    pub min_idle_ms: Option<u64>,
+    /// The cluster followed no other server then. If it begins to, the wait ends.
+    pub began_on_primary: bool,
     /// Level of what is written for it; `None`: the server's.
     pub level: Option<Durability>,
     /// On the steady clock; `None`: for ever.
     pub until_ms: Option<u64>,
-    /// When its command may find something though no key has changed, on the steady clock, see
-    /// [`Waits::ripens`](crate::command::Waits::ripens).
+    /// When its command may find something though no key has changed, on the steady clock.
     pub ripe_ms: Option<u64>,
     pub stage: Stage,
     /// Who waits until this one is answered, or waits on.
@@ -61,6 +64,11 @@ pub enum Ending {
 /// What a client is told whose wait was ended with an error.
 const UNBLOCKED: Error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
+/// What a waiting client is told when the cluster begins to follow another server.
+pub const DEMOTED: Error = Error::fixed(
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
+);
+
 impl Ending {
     /// What the client is told.
     pub fn reply(&self) -> Option<Reply<'static>> {
@@ -82,6 +90,7 @@ impl Waiter {
             spec: self.spec,
             keys: self.keys.clone(),
             line: self.line.clone(),
+            min_idle_ms: self.min_idle_ms,
             stands,
         }
     }
@@ -116,13 +125,44 @@ pub struct Waiters {
     called: VecDeque<WaiterId>,
     /// To be proposed before those once clients are not paused any more.
     postponed: VecDeque<WaiterId>,
+    /// Whether one was added that [`Waiter::began_on_primary`], since [`Waiters::take_demoted`].
+    any_on_primary: bool,
 }
 
 impl Waiters {
     pub fn add(&mut self, id: WaiterId, waiter: Waiter) {
         self.due.extend(waiter.until_ms.map(|until| (until, id)));
         self.ripe.extend(waiter.ripe_ms.map(|ripe| (ripe, id)));
+        self.any_on_primary |= waiter.began_on_primary;
         self.all.insert(id, waiter);
+    }
+
+    /// Whether [`Waiters::take_demoted`] may name somebody.
+    pub fn any_on_primary(&self) -> bool {
+        self.any_on_primary
+    }
+
+    /// Those that began to wait before the cluster followed another server.
+    pub fn take_demoted(&mut self) -> Vec<WaiterId> {
+        self.any_on_primary = false;
+        let demoted = self.all.iter().filter(|(_, one)| one.began_on_primary);
+        demoted.map(|(id, _)| *id).collect()
+    }
+
+    /// If the next run of a waiter's command finds nothing, the wait ends with this error.
+    pub fn fail_if_unserved(&mut self, id: WaiterId, error: Error) {
+        if let Some(waiter) = self.all.get_mut(&id) {
+            waiter.ending.get_or_insert(Ending::Failed(error));
+        }
+    }
+
+    /// Has the command of a waiter run again at this time at the latest.
+    pub fn hasten(&mut self, id: WaiterId, ripe_ms: u64) {
+        let before = self.all.get(&id).and_then(|waiter| waiter.ripe_ms);
+        self.set_ripe(
+            id,
+            Some(before.map_or(ripe_ms, |before| before.min(ripe_ms))),
+        );
     }
 
     pub fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {

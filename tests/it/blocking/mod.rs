@@ -3,6 +3,7 @@
 mod endings;
 mod groups;
 mod orders;
+mod releases;
 mod streams;
 mod wakes;
 
