@@ -60,7 +60,7 @@ pub use group::{
     Role, Standing, State, refuse_witnesses,
 };
 pub use network::{
-    Admission, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
+    Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
     TransportCounters, TransportOptions,
 };
 pub use survivor::Remains;

@@ -30,8 +30,8 @@ use crate::node::eventual::Exchange;
 use crate::node::layout::Layout;
 use crate::node::order::sequencer::Sequencer;
 use crate::raft::{
-    Admission, Group, GroupOptions, Member, PeerCertificates, Transport, TransportOptions,
-    VoteStore,
+    Admission, Architecture, Group, GroupOptions, Member, PeerCertificates, Transport,
+    TransportOptions, VoteStore,
 };
 use crate::rt::{self, Parker};
 
@@ -333,6 +333,10 @@ pub(super) async fn listen(
         peer_port: config.peer_port().unwrap_or_default(),
         is_alone: Beginning::of(config) == Beginning::Alone,
         admission: admission(config),
+        architecture: match config.is_witness() {
+            true => Architecture::ANY,
+            false => Architecture::own(),
+        },
         certificates: config
             .cluster_certificates()
             .map(|[certificate, key, authorities]| PeerCertificates {

@@ -23,6 +23,9 @@
 //! Each says the newest version of a cluster that it speaks. Who does not speak that of the other's
 //! cluster is refused, and told what to do: it would stop at the first entry that it does not know.
 //!
+//! The request id of the proof's frame is the sender's [`Architecture`]; the listener refuses another one than its
+//! own. Earlier releases send 0 there and do not read it.
+//!
 //! Without a secret everybody knows it. A node that has none, and no certificates either, therefore
 //! refuses each hello from another machine ([`Admission`](super::admission::Admission)).
 
@@ -34,9 +37,10 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
 use super::admission::ADVICE;
+use super::architecture::Architecture;
 use super::channel::Channel;
 use super::connection::Reader;
-use super::frame::{Garbage, put_frame};
+use super::frame::{Frame, Garbage, put_frame};
 use super::lane::Lane;
 use super::noise::{self, Cipher, GREETING_BYTES, Greeting};
 use crate::catalog::version;
@@ -65,13 +69,15 @@ pub(super) struct Introduction {
     pub to: u64,
 }
 
-/// Versions of a cluster.
+/// What a peer has to be compatible with.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     /// The newest that this node speaks.
     pub spoken: u16,
     /// That of its own cluster, as far as it knows.
     pub cluster: u16,
+    /// This node's.
+    pub architecture: Architecture,
 }
 
 /// Why there is no connection.
@@ -87,6 +93,11 @@ pub(super) enum Refused {
     Unknown,
     /// The other side speaks this version at most, and the cluster a later one.
     TooOld { spoken: u16, cluster: u16 },
+    /// The two nodes would compute different results in scripts.
+    Architecture {
+        connecting: Architecture,
+        listening: Architecture,
+    },
     /// The other side says why it will not.
     Told(String),
     /// Another node lives there.
@@ -107,6 +118,14 @@ impl std::fmt::Display for Refused {
                 f,
                 "it speaks version {spoken} at most and the cluster {cluster}: start it with this \
                  node's build, or a later one"
+            ),
+            Refused::Architecture {
+                connecting,
+                listening,
+            } => write!(
+                f,
+                "a node on {connecting} cannot connect to one on {listening}: Lua scripts are \
+                 deterministic only within one CPU architecture, so all nodes but witnesses need the same"
             ),
             Refused::Told(why) => write!(f, "refused: {why}"),
             Refused::Other(id) => write!(f, "node {id} lives there"),
@@ -156,7 +175,7 @@ pub(super) async fn present(
     }
     versions.check(spoken)?;
     let proof = code(secret, b"proof", &said).finalize_bytes();
-    send(channel, PROOF, &proof).await?;
+    send_frame(channel, PROOF, versions.architecture.0, &proof).await?;
     let welcome = expect(reader, WELCOME).await?;
     check(code(secret, b"welcome", &said), &welcome)?;
     Ok(node)
@@ -198,7 +217,9 @@ pub(super) async fn receive(
     if let Some(cipher) = cipher {
         encrypt(channel, reader, cipher)?;
     }
-    let proof = expect(reader, PROOF).await?;
+    let Frame {
+        id, payload: proof, ..
+    } = expect_frame(reader, PROOF).await?;
     let said = [&hello[..], &challenge].concat();
     let proves = |secret: &&Rc<[u8]>| check(code(secret, b"proof", &said), &proof).is_ok();
     let Some(secret) = secrets.iter().find(proves) else {
@@ -211,6 +232,14 @@ pub(super) async fn receive(
     if let Err(refused) = versions.check(spoken) {
         let text = version::too_low(versions.cluster, spoken);
         return refuse(channel, &text, refused).await;
+    }
+    let (connecting, listening) = (Architecture(id), versions.architecture);
+    if !connecting.is_compatible(listening) {
+        let refused = Refused::Architecture {
+            connecting,
+            listening,
+        };
+        return refuse(channel, &refused.to_string(), refused).await;
     }
     let welcome = code(secret, b"welcome", &said).finalize_bytes();
     send(channel, WELCOME, &welcome).await?;
@@ -317,20 +346,28 @@ fn check(expected: Code, found: &[u8]) -> Result<(), Refused> {
 }
 
 async fn send(channel: &Channel, kind: u8, payload: &[u8]) -> Result<(), Refused> {
+    send_frame(channel, kind, 0, payload).await
+}
+
+async fn send_frame(channel: &Channel, kind: u8, id: u64, payload: &[u8]) -> Result<(), Refused> {
     let mut bytes = Vec::with_capacity(256);
-    put_frame(&mut bytes, kind, 0, |out| out.extend_from_slice(payload));
+    put_frame(&mut bytes, kind, id, |out| out.extend_from_slice(payload));
     channel.send(bytes).await.0.map_err(Refused::Broken)
 }
 
 /// The payload of the next frame, which has to be of this kind.
 async fn expect(reader: &mut Reader, kind: u8) -> Result<Bytes, Refused> {
+    Ok(expect_frame(reader, kind).await?.payload)
+}
+
+async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, Refused> {
     let frame = reader.next().await.map_err(|error| error.into_refused())?;
     if frame.kind == REFUSAL && kind != HELLO && kind != PROOF {
         let text = String::from_utf8_lossy(&frame.payload).into_owned();
         return Err(Refused::Told(text));
     }
     match frame.kind == kind {
-        true => Ok(frame.payload),
+        true => Ok(frame),
         false => Err(Refused::Garbage(Garbage::Kind(frame.kind))),
     }
 }

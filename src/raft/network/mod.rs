@@ -29,6 +29,7 @@
 //! (`discovery/`), and noticing that certificates were renewed (a node reads them at its start).
 
 mod admission;
+mod architecture;
 mod channel;
 mod connection;
 mod connections;
@@ -57,6 +58,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
 pub use admission::Admission;
+pub use architecture::Architecture;
 pub use channel::PeerCertificates;
 pub use connections::PeerConnection;
 pub use counters::TransportCounters;

@@ -74,6 +74,7 @@ pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportO
             old_secret: Rc::default(),
             is_open: false,
         },
+        architecture: Architecture::own(),
         certificates: None,
         shared_core: None,
         scratch: scratch.to_path_buf(),

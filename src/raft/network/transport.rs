@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
 use super::admission::{ADVICE, Admission, Door, Strangers};
+use super::architecture::Architecture;
 use super::channel::{PeerCertificates, Tls};
 use super::connection::Outbox;
 use super::counters::{Counters, TransportCounters};
@@ -45,6 +46,7 @@ pub struct TransportOptions {
     /// or this one asks them something.
     pub is_alone: bool,
     pub admission: Admission,
+    pub architecture: Architecture,
     /// Secures connections by TLS, at both ends of each. Beside the secret, not in its place.
     pub certificates: Option<PeerCertificates>,
     /// The group's heartbeat, where this executor does other work as well: it is repeated while that
@@ -144,6 +146,7 @@ impl Transport {
                 versions: Cell::new(Versions {
                     spoken: version::spoken(),
                     cluster: version::FIRST,
+                    architecture: options.architecture,
                 }),
                 trips: RefCell::default(),
                 moved: RefCell::default(),

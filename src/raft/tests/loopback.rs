@@ -9,8 +9,8 @@ use futures::future::{FutureExt, LocalBoxFuture};
 
 use super::{Event, MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::{
-    Admission, Group, GroupOptions, Member, PeerHandler, Transport, TransportCounters,
-    TransportOptions,
+    Admission, Architecture, Group, GroupOptions, Member, PeerHandler, Transport,
+    TransportCounters, TransportOptions,
 };
 use crate::rt;
 use crate::rt::free_port::free_port;
@@ -75,6 +75,7 @@ impl Cluster {
             peer_port: peer_port.parse().expect("a port"),
             is_alone: false,
             admission: Admission::default(),
+            architecture: Architecture::own(),
             certificates: None,
             shared_core: None,
             scratch: self.folder.path().join(id.to_string()),

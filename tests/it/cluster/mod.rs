@@ -25,6 +25,7 @@
 //!
 //! Not done here: lost power (`crash` and the simulation do), more than one machine.
 
+mod architecture;
 mod behind;
 mod blocking;
 mod busy;

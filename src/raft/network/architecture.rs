@@ -1,0 +1,41 @@
+//! The CPU architecture that a node announces to its peers.
+//!
+//! Every replica runs every script, and Lua's floating-point results are equal only within one architecture.
+
+use std::fmt;
+
+/// In a debug build, the architecture that it announces: so that a test needs no second machine.
+const PRETENDED: &str = "QUORATE_ARCHITECTURE";
+
+/// Up to the first eight bytes of an architecture's name in Rust, such as `x86_64`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Architecture(pub(super) u64);
+
+impl Architecture {
+    /// Compatible with every other: that of a witness, which runs no scripts, and of earlier releases.
+    pub const ANY: Architecture = Architecture(0);
+
+    /// That of this build.
+    pub fn own() -> Architecture {
+        let pretended = std::env::var(PRETENDED).ok();
+        let pretended = pretended.filter(|_| cfg!(debug_assertions));
+        let name = pretended.as_deref().unwrap_or(std::env::consts::ARCH);
+        let mut bytes = [0; 8];
+        for (to, from) in bytes.iter_mut().zip(name.bytes()) {
+            *to = from;
+        }
+        Architecture(u64::from_le_bytes(bytes))
+    }
+
+    pub(super) fn is_compatible(self, other: Architecture) -> bool {
+        self == other || self == Architecture::ANY || other == Architecture::ANY
+    }
+}
+
+impl fmt::Display for Architecture {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bytes = self.0.to_le_bytes();
+        let length = bytes.iter().take_while(|byte| **byte != 0).count();
+        write!(f, "{}", bytes[..length].escape_ascii())
+    }
+}
