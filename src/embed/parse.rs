@@ -28,6 +28,8 @@ impl<'b> Parser<'b> {
             b'-' => Reply::Error(words()),
             b':' => Reply::Int(count()?),
             b',' => Reply::Double(parse_double(text)?),
+            // A script's big number, as RESP2 sends it.
+            b'(' => Reply::Bytes(text.to_vec()),
             b'#' => Reply::Bool(text == b"t"),
             b'_' => Reply::Nil,
             b'$' | b'*' if count()? < 0 => Reply::Nil,

@@ -65,15 +65,45 @@ fn map(pairs: Vec<(Reply, Reply)>) -> Value {
         .collect()
 }
 
-/// An argument of a command: a string, a number, or `{"base64": ".."}`.
+/// The numbers of a valid JSON text as they were written, in order, except those inside objects. A parsed
+/// [`Number`] has at most the digits of a 64-bit value.
+pub struct Numbers<'j>(pub &'j [u8]);
+
+impl<'j> Iterator for Numbers<'j> {
+    type Item = &'j [u8];
+
+    fn next(&mut self) -> Option<&'j [u8]> {
+        let (text, mut at) = (self.0, 0);
+        let (mut in_string, mut objects) = (false, 0usize);
+        loop {
+            match *text.get(at)? {
+                b'"' => in_string = !in_string,
+                b'\\' => at += 1,
+                _ if in_string => {}
+                b'{' => objects += 1,
+                b'}' => objects = objects.saturating_sub(1),
+                b'-' | b'0'..=b'9' if objects == 0 => break,
+                _ => {}
+            }
+            at += 1;
+        }
+        let in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
+        let length = text[at..].iter().take_while(in_number).count();
+        let (number, rest) = text[at..].split_at(length);
+        self.0 = rest;
+        Some(number)
+    }
+}
+
+/// An argument of a command: a string, a number, or `{"base64": ".."}`. A number is the next of `numbers`.
 ///
 /// # Errors
 /// Anything else.
-pub fn argument(value: &Value) -> Result<Vec<u8>, &'static str> {
+pub fn argument(value: &Value, numbers: &mut Numbers<'_>) -> Result<Vec<u8>, &'static str> {
     const WRONG: &str = "should be a string, a number, or {\"base64\": \"..\"}";
     match value {
         Value::String(text) => Ok(text.as_bytes().to_vec()),
-        Value::Number(number) => Ok(number.to_string().into_bytes()),
+        Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(WRONG),
         Value::Object(object) if object.len() == 1 => {
             let encoded = object.get(BASE64).and_then(Value::as_str).ok_or(WRONG)?;
             let wrong = |_| "has text behind \"base64\" that is none";
@@ -119,7 +149,12 @@ mod tests {
 
     #[test]
     fn arguments_are_bytes() {
-        let read = |text: &str| argument(&serde_json::from_str(text).unwrap());
+        let read = |text: &str| {
+            argument(
+                &serde_json::from_str(text).unwrap(),
+                &mut Numbers(text.as_bytes()),
+            )
+        };
         assert_eq!(read("\"a\\u0000b\""), Ok(b"a\0b".to_vec()));
         assert_eq!(read("-17"), Ok(b"-17".to_vec()));
         assert_eq!(read("2.5"), Ok(b"2.5".to_vec()));

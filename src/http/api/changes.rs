@@ -37,7 +37,11 @@ pub async fn changes(asked: Asked<'_>) -> Outcome {
     let from = query.read_one("from", "a log index", |text| text.parse::<u64>().ok())?;
     query.finish()?;
     let seen = asked.parts.headers.get(LAST_EVENT_ID);
-    let seen = seen.and_then(|id| id.to_str().ok()?.parse::<u64>().ok());
+    let seen = seen.filter(|id| !id.is_empty()).map(|id| {
+        let index = id.to_str().ok().and_then(|id| id.parse::<u64>().ok());
+        index.ok_or_else(|| Refusal::bad_request("Last-Event-ID should be a log index"))
+    });
+    let seen = seen.transpose()?;
     let from = seen.map(|index| index.saturating_add(1)).or(from);
     let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
     guest.ask(&["SCAN", "0", "COUNT", "1"]).await?;

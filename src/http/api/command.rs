@@ -152,8 +152,9 @@ fn read(body: &[u8]) -> Result<Commands, Refusal> {
     let items = value.as_array().filter(|items| !items.is_empty());
     let expected = "the body should be an array of a command and its arguments, or of such arrays";
     let items = items.ok_or_else(|| Refusal::bad_request(expected))?;
+    let mut numbers = json::Numbers(body);
     if !items[0].is_array() {
-        return command_of(items, 1).map(Commands::One);
+        return command_of(items, 1, &mut numbers).map(Commands::One);
     }
     if items.len() > HTTP_PIPELINE_MAX {
         return Err(Refusal::bad_request(format!(
@@ -165,15 +166,19 @@ fn read(body: &[u8]) -> Result<Commands, Refusal> {
         let args = args.ok_or_else(|| {
             Refusal::bad_request(format!("command {} is no array with a name in it", at + 1))
         })?;
-        command_of(args, at + 1)
+        command_of(args, at + 1, &mut numbers)
     });
     commands.collect::<Result<_, _>>().map(Commands::Several)
 }
 
-fn command_of(args: &[Value], number: usize) -> Result<Command, Refusal> {
+fn command_of(
+    args: &[Value],
+    number: usize,
+    numbers: &mut json::Numbers<'_>,
+) -> Result<Command, Refusal> {
     let args = args.iter().enumerate().map(|(at, arg)| {
         let wrong = |why| Refusal::bad_request(format!("argument {at} of command {number} {why}"));
-        json::argument(arg).map_err(wrong)
+        json::argument(arg, numbers).map_err(wrong)
     });
     let command: Command = args.collect::<Result<_, _>>()?;
     let name = String::from_utf8_lossy(&command[0]).to_lowercase();

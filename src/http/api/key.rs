@@ -72,7 +72,10 @@ fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, Refusal> {
     query.read_one("ttl", expected, |text| match text {
         "keep" => Some(vec!["KEEPTTL".to_string()]),
         _ => {
-            let ms = (text.parse::<f64>().ok()? * 1000.0).ceil();
+            let seconds: f64 = text.parse().ok()?;
+            // Rounded up, but not for the error of the multiplication: 2.007 * 1000 is above 2007.
+            let nearest = (seconds * 1000.0).round();
+            let ms = nearest + f64::from(nearest / 1000.0 < seconds);
             let is_possible = (1.0..=TTL_MS_MAX).contains(&ms);
             is_possible.then(|| vec!["PX".to_string(), format!("{ms:.0}")])
         }
@@ -101,7 +104,7 @@ impl Value {
             headers.insert(header::ETAG, tag);
         }
         if let Some(ttl) = self.ttl_ms
-            && let Ok(ttl) = format!("{:.3}", ttl as f64 / 1000.0).parse()
+            && let Ok(ttl) = format!("{}.{:03}", ttl / 1000, ttl % 1000).parse()
         {
             headers.insert(TTL, ttl);
         }

@@ -36,7 +36,10 @@ const types = {
     const [text, length] = [await read('GETRANGE', 0, TEXT - 1), await read('STRLEN')];
     let shown = plain(text);
     try {
-      if (/^[[{]/.test(shown)) shown = JSON.stringify(JSON.parse(shown), null, 2);
+      // Indented only where parsing changes no digit.
+      const digits = (json) => json.replace(/\D/g, '');
+      const indented = /^[[{]/.test(shown) ? JSON.stringify(JSON.parse(shown), null, 2) : shown;
+      if (digits(indented) === digits(shown)) shown = indented;
     } catch { /* It only begins like JSON. */ }
     const rest = length > TEXT ? h('p', { class: 'quiet' }, `The first ${bytes(TEXT)} of ${bytes(length)}.`) : null;
     return { whole: [h('pre', null, shown), rest] };

@@ -22,7 +22,7 @@ function words(line) {
 /// A reply as redis-cli shows it.
 function reply(value, indent = '') {
   if (value == null) return '(nil)';
-  if (typeof value === 'number') return `(number) ${value}`;
+  if (typeof value === 'number' || typeof value === 'bigint') return `(number) ${value}`;
   if (typeof value === 'boolean') return `(${value})`;
   if (typeof value === 'string') return value;
   if ('base64' in value && Object.keys(value).length === 1) return `"${plain(value)}"`;

@@ -19,12 +19,16 @@ const post = (commands, query = '') => call(`/v1/command${query}`, {
   body: JSON.stringify(commands),
 });
 
+/// Parses JSON. An integer that a JavaScript number cannot hold becomes a BigInt.
+const parseExactly = (text) => JSON.parse(text, (_, value, context = undefined) => (
+  typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(context?.source ?? '') ? BigInt(context.source) : value));
+
 /// What the API answers; its error is thrown.
 async function call(path, options) {
   const response = await fetch(path, options).catch(() => {
     throw new Error('The node does not answer.');
   });
-  const body = await response.json();
+  const body = parseExactly(await response.text());
   if (!response.ok) throw new Error(body.error);
   return body;
 }
@@ -53,7 +57,7 @@ const pairs = (text) => Object.fromEntries(text.split(',').map((pair) => pair.sp
 function plain(value) {
   if (value == null) return '(nil)';
   if (typeof value !== 'object') return String(value);
-  if (!('base64' in value)) return JSON.stringify(value);
+  if (!('base64' in value)) return JSON.stringify(value, (_, one) => (typeof one === 'bigint' ? String(one) : one));
   const escape = (c) => (c >= ' ' && c <= '~' ? c : `\\x${c.charCodeAt(0).toString(16).padStart(2, '0')}`);
   return [...atob(value.base64)].map(escape).join('');
 }

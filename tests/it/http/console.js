@@ -79,6 +79,10 @@ async function main() {
   await page.keyboard.press('ArrowUp');
   assert.equal(await page.getByLabel('Command', { exact: true }).inputValue(), 'GET greeting');
 
+  await page.getByLabel('Command', { exact: true }).fill('INCRBY large 9007199254740993');
+  await page.keyboard.press('Enter');
+  await see(page, '(number) 9007199254740993');
+
   // Actions ask first.
   await page.getByRole('link', { name: 'Cluster' }).click();
   await page.getByLabel('Address of a running node').fill('nowhere');

@@ -8,6 +8,7 @@ mod door;
 mod garbage;
 mod health;
 mod measured;
+mod numbers;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,0 +1,93 @@
+//! Every number that HTTP reads or writes keeps its digits, or is refused.
+
+use super::start;
+use crate::kit::{bulk, ok};
+
+#[test]
+fn arguments_are_stored_as_written() {
+    let (server, client) = start(&[]);
+    let numbers = [
+        "12345678901234567890123",
+        "0.1000000000000000055511",
+        "1.50",
+        "-0",
+        "1E+3",
+    ];
+    let list = numbers.join(" ,");
+    let body = format!(
+        r#"[["RPUSH","5\\","\"6",{{"base64":7,"base64":"OA=="}}],["RPUSH","list",{list}]]"#
+    );
+    assert_eq!(client.command("", &body).status, 200);
+    let mut wire = server.wire();
+    assert_eq!(wire.run("LRANGE list 0 -1").elements(), numbers.map(bulk));
+    assert_eq!(
+        wire.run("LRANGE 5\\ 0 -1").elements(),
+        ["\"6", "8"].map(bulk)
+    );
+    assert_eq!(client.command("", r#"["SET","n",1e999]"#).status, 400);
+}
+
+#[test]
+fn replies_keep_their_digits() {
+    let (_server, client) = start(&[]);
+    for (body, result) in [
+        (
+            r#"["INCRBY","n",9223372036854775807]"#,
+            "9223372036854775807",
+        ),
+        (
+            r#"["ZINCRBY","z",0.30000000000000004,"m"]"#,
+            "0.30000000000000004",
+        ),
+        (
+            r#"["EVAL","return {big_number=ARGV[1]}",0,12345678901234567890123]"#,
+            "\"12345678901234567890123\"",
+        ),
+    ] {
+        assert_eq!(
+            client.command("", body).text(),
+            format!("{{\"result\":{result}}}")
+        );
+    }
+}
+
+#[test]
+fn times_and_indexes_are_exact_or_refused() {
+    let (server, client) = start(&["--change-feed-size", "1mb"]);
+    let mut wire = server.wire();
+    let mut monitor = server.wire();
+    assert_eq!(monitor.run("MONITOR"), ok());
+    for (ttl, ms) in [("2.007", "2007"), ("2.0071", "2008")] {
+        assert!(
+            client
+                .ask_with(&format!("PUT /v1/keys/k?ttl={ttl}"), b"v")
+                .status
+                < 300
+        );
+        let mut lines = std::iter::repeat_with(|| monitor.reply().text());
+        let line = lines.find(|line| line.contains("\"PX\"")).unwrap();
+        assert!(line.ends_with(&format!("\"PX\" \"{ms}\"")), "{line}");
+    }
+
+    assert_eq!(wire.run("SET k v PXAT 9000000000000000123"), ok());
+    let before = wire.run("PTTL k").int();
+    let header = client
+        .ask("GET /v1/keys/k")
+        .header("quorate-ttl")
+        .replace('.', "");
+    let after = wire.run("PTTL k").int();
+    assert!(
+        (after..=before).contains(&header.parse().unwrap()),
+        "{header}"
+    );
+
+    let too_large = "18446744073709551616";
+    assert_eq!(
+        client
+            .ask(&format!("GET /v1/changes?from={too_large}"))
+            .status,
+        400
+    );
+    let resuming = client.with("Last-Event-ID", too_large);
+    assert_eq!(resuming.ask("GET /v1/changes").status, 400);
+}
