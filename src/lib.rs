@@ -154,6 +154,7 @@ pub mod address;
 pub mod clock;
 pub mod compat;
 pub mod error;
+mod escape;
 pub mod glob;
 pub mod limits;
 pub mod slot;

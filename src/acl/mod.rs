@@ -14,6 +14,7 @@
 //! Not done here: which keys and channels a request touches (`command`), who a connection is (`session`).
 
 mod command_set;
+mod databases;
 mod password;
 mod pattern;
 mod selector;
@@ -25,6 +26,7 @@ mod users;
 use std::fmt;
 
 pub use command_set::{CommandSet, IDS_MAX};
+pub use databases::without_databases;
 pub use password::Password;
 pub use pattern::Pattern;
 pub use selector::{Permission, Selector};
@@ -63,6 +65,9 @@ pub enum Mistake {
     NoSuchPassword,
     NoHash,
     FirstOfSubcommand,
+    SomeDatabases,
+    /// The user's rules, written out, would not read back as the same user.
+    Ambiguous,
 }
 
 impl fmt::Display for Mistake {
@@ -87,6 +92,14 @@ impl fmt::Display for Mistake {
                  hexadecimal characters"
             }
             Mistake::FirstOfSubcommand => "Allowing first-arg of a subcommand is not supported",
+            Mistake::SomeDatabases => {
+                "Restricting a user to some databases is not supported; use key patterns"
+            }
+            Mistake::Ambiguous => {
+                "The rules could not be saved and loaded again: a first argument cannot contain \
+                 whitespace, a pattern in a selector cannot end with ')', and no key pattern can \
+                 follow a '*' that allows both reading and writing"
+            }
         })
     }
 }

@@ -174,6 +174,12 @@ impl Selector {
         allowed.any(|(of, word)| *of == id && argument.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    /// Whether a rule such as `+select|0` has whitespace, which would split it when it is read back.
+    pub(super) fn has_blank_argument(&self) -> bool {
+        let mut bytes = self.commands.iter().flat_map(|rule| rule.name.bytes());
+        bytes.any(|byte| byte.is_ascii_whitespace())
+    }
+
     /// Whether it allows every command, those that will come included.
     pub fn may_run_all(&self) -> bool {
         self.allowed == CommandSet::ALL

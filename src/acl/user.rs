@@ -115,6 +115,27 @@ impl User {
         Ok(())
     }
 
+    /// The user that this one's [`User::rules`] read back as, which is what the catalog will hold. O(bytes).
+    ///
+    /// # Errors
+    /// They would not read back, or with other permissions.
+    pub fn read_back(&self, reading: &Reading) -> Result<User, Mistake> {
+        let closes_early = |selector: &Selector| {
+            let rules = selector.rules();
+            rules.windows(2).any(|pair| pair == b") ")
+        };
+        let has_blanks = self.selectors.iter().any(Selector::has_blank_argument);
+        if has_blanks || self.selectors[1..].iter().any(closes_early) {
+            return Err(Mistake::Ambiguous);
+        }
+        let reading = Reading {
+            keeps_unknown: true,
+            ..*reading
+        };
+        let user = User::read(&self.name, self.made_at, &self.rules(), &reading);
+        user.map_err(|_| Mistake::Ambiguous)
+    }
+
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -211,7 +232,7 @@ fn password_of(rule: &[u8]) -> Result<Password, Mistake> {
     Password::from_digits(&digits[1..]).ok_or(Mistake::NoHash)
 }
 
-fn words(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn words(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
     let words = rules.split(u8::is_ascii_whitespace);
     words.filter(|word| !word.is_empty())
 }

@@ -106,6 +106,6 @@ pub use transaction::{
     CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, queued_command, run_transaction,
     write_watched,
 };
-pub use user_change::check_rules;
+pub use user_change::{check_rules, redacted};
 pub use user_names::{user_or_nobody, users};
 pub use user_settings::{Asked, reading, users_of_file};

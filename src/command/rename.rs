@@ -10,6 +10,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use super::spec::Spec;
 use super::table::SENDABLE;
+use super::user_names::is_missing;
 
 /// The names that clients say, in lower case.
 pub(super) type Names = HashMap<String, &'static Spec>;
@@ -47,9 +48,13 @@ fn rename_in(names: &mut Names, old: &str, new: &str) -> Result<(), String> {
     if new != old && names.contains_key(&new) {
         return Err("Target command name already exists".into());
     }
-    let spec = names
-        .remove(&old)
-        .ok_or("No such command in rename-command")?;
+    let Some(spec) = names.remove(&old) else {
+        // Hardened files disable commands that do not exist here, such as MIGRATE.
+        return match is_missing(&old) {
+            true => Ok(()),
+            false => Err("No such command in rename-command".into()),
+        };
+    };
     if !new.is_empty() {
         names.insert(new, spec);
     }

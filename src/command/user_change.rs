@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use crate::acl::{DEFAULT, Mistake, Reading, User, merged};
+use crate::acl::{DEFAULT, Mistake, Reading, User, merged, without_databases};
 use crate::catalog::Change;
 use crate::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::resp::{Args, Error, Reply};
@@ -17,12 +17,19 @@ use super::user_names::{REPLICATED, users};
 /// What stands in place of a rule with a password, also of one that may be one.
 const REDACTED: &str = "(redacted)";
 
+/// A rule for an error text. It ends where a password or a hash may begin, also inside a selector.
+pub fn redacted(rule: &[u8]) -> String {
+    let begins_word =
+        |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
+    match (0..rule.len()).find(|at| b"><#!".contains(&rule[*at]) && begins_word(*at)) {
+        Some(at) => format!("{}{REDACTED}", String::from_utf8_lossy(&rule[..=at])),
+        None => String::from_utf8_lossy(rule).into_owned(),
+    }
+}
+
 /// What is wrong with a rule, as `ACL SETUSER` says it.
 pub(super) fn refused(rule: &[u8], mistake: Mistake) -> Error {
-    let shown = match rule {
-        [mark @ (b'>' | b'<' | b'#' | b'!'), ..] => format!("{}{REDACTED}", char::from(*mark)),
-        rule => String::from_utf8_lossy(rule).into_owned(),
-    };
+    let shown = redacted(rule);
     Error::new(format!(
         "ERR Error in ACL SETUSER modifier '{shown}': {mistake}"
     ))
@@ -51,18 +58,35 @@ pub(super) fn changed<'r>(
     }
 }
 
-/// Whether these rules of `ACL SETUSER` are right for a user, as far as this node knows it.
+/// Checks rules of `ACL SETUSER` against a user, as far as this node knows it. Returns them as they are logged.
 ///
 /// # Errors
-/// Redis' text for the first that is not.
+/// Redis' text for the first that is wrong.
 pub fn check_rules(
     known: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],
     reading: &Reading,
-) -> Result<(), Error> {
-    let rules = rules.iter().map(Vec::as_slice);
-    changed(known, name, 0, rules, reading).map(|_| ())
+) -> Result<Vec<Vec<u8>>, Error> {
+    checked(known, name, rules, reading).map(|(_, rules)| rules)
+}
+
+/// The user as the catalog will hold it, and the rules to log.
+fn checked(
+    known: Option<&User>,
+    name: &[u8],
+    rules: &[Vec<u8>],
+    reading: &Reading,
+) -> Result<(User, Vec<Vec<u8>>), Error> {
+    let rules = rules
+        .iter()
+        .map(|rule| without_databases(rule).map_err(|mistake| refused(rule, mistake)));
+    let rules: Vec<Vec<u8>> = rules.collect::<Result<_, _>>()?;
+    let user = changed(known, name, 0, rules.iter().map(Vec::as_slice), reading)?;
+    match user.read_back(reading) {
+        Ok(user) => Ok((user, rules)),
+        Err(mistake) => Err(Error::new(format!("ERR {mistake}"))),
+    }
 }
 
 /// `channels name rule ..`: changes a user, or makes one; `channels` is 1 where it may use all of them
@@ -128,13 +152,21 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 ///
 /// # Errors
 /// What is wrong, in Redis' words, with the numbers of the lines; no password is repeated.
-pub(super) fn read_file(text: &str, file: &str, reading: &Reading) -> Result<Vec<User>, String> {
+pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Vec<User>, String> {
     let (mut users, mut wrong): (Vec<User>, Vec<String>) = (Vec::new(), Vec::new());
-    for (at, line) in text.lines().enumerate() {
+    for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
         let place = format!("{file}:{}", at + 1);
-        let mut words = line.split_ascii_whitespace().map(str::as_bytes);
-        match (words.next(), words.next()) {
-            (None, _) => {}
+        let words = line.split(u8::is_ascii_whitespace);
+        let mut words = words.filter(|word| !word.is_empty());
+        // That is how the user with the empty name is saved.
+        let is_unnamed = line.starts_with(b"user  on ") || line.starts_with(b"user  off ");
+        let keyword = words.next();
+        let name = match is_unnamed {
+            true => Some(&b""[..]),
+            false => words.next(),
+        };
+        match (keyword, name) {
+            (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) if users.iter().any(|user| user.name() == name) => {
                 let name = String::from_utf8_lossy(name);
                 wrong.push(format!("{place}: the user '{name}' stands there twice"));
@@ -161,11 +193,14 @@ pub(super) fn read_file(text: &str, file: &str, reading: &Reading) -> Result<Vec
 /// What is wrong with them.
 pub(super) fn read_user(name: &[u8], words: Vec<&[u8]>, reading: &Reading) -> Result<User, String> {
     let rules = merged(&words).map_err(|_| "Unmatched parenthesis in selector definition")?;
-    let rules = rules.iter().map(Vec::as_slice);
-    let user = changed(None, name, 0, rules, reading);
+    let user = checked(None, name, &rules, reading).map(|(user, _)| user);
     // Nobody has sent a command.
     user.map_err(|error| {
         let text = error.0.trim_start_matches("ERR ");
         text.replacen("ACL SETUSER modifier", "applying operation", 1)
     })
 }
+
+#[cfg(test)]
+#[path = "user_file_tests.rs"]
+mod tests;

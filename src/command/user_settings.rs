@@ -23,7 +23,7 @@ pub fn reading(config: &Config) -> Reading {
 /// What is wrong with it, in one line. It holds no password.
 pub fn users_of_file(config: &Config) -> Result<Vec<User>, String> {
     let file = config.acl_file().unwrap_or_default();
-    let text = fs::read_to_string(file)
+    let text = fs::read(file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
     read_file(&text, file, &reading(config))
 }
@@ -58,7 +58,7 @@ impl Asked {
         let password = config.password().filter(|_| !has_default);
         Ok(Asked {
             users,
-            password: password.map(|text| Password::of(text.as_bytes())),
+            password: password.map(Password::of),
             resets: config.resets_default_user(),
         })
     }
@@ -127,11 +127,11 @@ fn is_there(present: &Users, user: &User) -> bool {
 }
 
 /// Users by the words of `user` lines.
-fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<User>, String> {
+pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for line in lines {
-        let line = words::split(line).ok_or("unbalanced quotes in a user line")?;
-        let mut words = line.iter().map(String::as_bytes);
+        let line = words::split_bytes(line.as_bytes()).ok_or("unbalanced quotes in a user line")?;
+        let mut words = line.iter().map(Vec::as_slice);
         let name = words.next().filter(|name| is_name(name));
         let name = name.ok_or("a user line names no user")?;
         let shown = String::from_utf8_lossy(name);

@@ -1,6 +1,7 @@
 //! What `ACL` answers of users, commands and categories.
 
 use crate::acl::{Selector, User, Users};
+use crate::config::words;
 use crate::metrics::Refusal;
 use crate::resp::{Args, Error, Reply, parse_int};
 
@@ -17,6 +18,13 @@ const PASSWORD_BITS_MAX: i64 = 4096;
 /// The line of a user in a file.
 pub fn user_line(user: &User) -> Vec<u8> {
     [b"user ", user.name(), b" ", &user.rules()[..]].concat()
+}
+
+/// The arguments of a user's `user` line in a configuration file.
+pub fn config_line(user: &User) -> String {
+    let rules = user.rules();
+    let all = std::iter::once(user.name()).chain(rules.split(|byte| *byte == b' '));
+    all.map(words::quote).collect::<Vec<_>>().join(" ")
 }
 
 /// `ACL LIST`

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::address::{NodeAddress, PEER_PORT_OFFSET};
+use crate::escape;
 
 use super::settings::Config;
 use super::table::Name;
@@ -254,6 +255,9 @@ pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
     let texts = words.iter().flat_map(|word| word.split(','));
     for text in texts.map(str::trim).filter(|text| !text.is_empty()) {
+        if escape::field(text) != text {
+            return Err("an address cannot contain whitespace or control characters".into());
+        }
         let address = text.parse::<NodeAddress>()?.to_string();
         if found.contains(&address) {
             return Err(format!("{address} is named twice"));

@@ -72,6 +72,8 @@ const SECRET: &[&str] = &[
     "cluster-secret-old",
     "masterauth",
     "masteruser",
+    "primaryauth",
+    "primaryuser",
     "requirepass",
     "tls-client-key-file-pass",
     "tls-key-file-pass",

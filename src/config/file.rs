@@ -1,5 +1,6 @@
 //! Lines of configuration, from files, standard input and the command line.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,10 +9,10 @@ use crate::glob;
 use crate::limits::{INCLUDES_DEEP_MAX, REFUSALS_SHOWN_MAX};
 
 use super::directive::is_secret;
-use super::foreign;
 use super::settings::Config;
-use super::table::Place;
-use super::words;
+use super::table::{Name, Place};
+use super::value::Value;
+use super::{foreign, modules, words};
 
 /// Gives a command another name, or none: `rename-command`. Settings know no commands. An error
 /// says why not.
@@ -25,7 +26,19 @@ pub(super) struct Reader {
     refused: Vec<String>,
     /// Files include each other: nothing further is read.
     is_circular: bool,
+    users: Vec<UserLine>,
 }
+
+/// A `user` line.
+struct UserLine {
+    /// 0 for the command line, 1 for the main file, more for included files.
+    rank: usize,
+    /// The name, then the rules.
+    words: Vec<Vec<u8>>,
+}
+
+/// The byte order mark that editors of other systems write.
+pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 impl Reader {
     pub fn new(rename: Rename) -> Reader {
@@ -34,6 +47,7 @@ impl Reader {
             rename,
             refused: Vec::new(),
             is_circular: false,
+            users: Vec::new(),
         }
     }
 
@@ -41,7 +55,8 @@ impl Reader {
     ///
     /// # Errors
     /// Everything that was refused, a line each.
-    pub fn finish(self) -> Result<Config, Fatal> {
+    pub fn finish(mut self) -> Result<Config, Fatal> {
+        self.settle_users();
         match self.refused.as_slice() {
             [] => Ok(self.config),
             [one] => Err(Fatal::Setup(one.clone())),
@@ -57,10 +72,7 @@ impl Reader {
     /// Applies the lines of a file, and of those that it includes.
     pub fn read_file(&mut self, path: &Path, depth: usize) {
         match fs::read(path) {
-            Ok(bytes) => {
-                let text = String::from_utf8_lossy(&bytes);
-                self.read_text(&text, &path.display().to_string(), depth);
-            }
+            Ok(bytes) => self.read_text(&bytes, &path.display().to_string(), depth),
             Err(error) => {
                 let error = Fatal::io("reading the configuration file", path, error);
                 self.refused.push(error.to_string());
@@ -69,35 +81,89 @@ impl Reader {
     }
 
     /// Applies lines; `origin` names them in errors.
-    pub fn read_text(&mut self, text: &str, origin: &str, depth: usize) {
-        // Editors of other systems write a byte order mark.
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        for (index, line) in text.lines().enumerate() {
-            let line = line.trim();
+    pub fn read_text(&mut self, text: &[u8], origin: &str, depth: usize) {
+        let text = text.strip_prefix(BOM).unwrap_or(text);
+        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let line = line.trim_ascii();
             if self.is_circular {
                 return;
             }
-            if line.is_empty() || line.starts_with('#') {
-                continue;
+            if !line.starts_with(b"#") {
+                self.read_line(line, &format!("{origin}:{}", index + 1), depth);
             }
-            let place = format!("{origin}:{}", index + 1);
-            if line.contains(char::REPLACEMENT_CHARACTER) {
-                self.refuse(&place, "the line is not in UTF-8");
-                continue;
-            }
+        }
+    }
+
+    fn read_line(&mut self, line: &[u8], place: &str, depth: usize) {
+        let Some(words) = words::split_bytes(line) else {
             // Not the line itself: it may hold a secret.
-            let name = || readable(line.split_whitespace().next().unwrap_or_default());
-            match words::split(line).as_deref() {
-                None => self.refuse(&place, &format!("unbalanced quotes behind '{}'", name())),
-                Some([name, values @ ..]) => self.apply_at(name, values, &place, depth),
-                Some([]) => {}
+            let line = words::to_text(line);
+            let why = format!("unbalanced quotes behind '{}'", readable(&line));
+            return self.refuse(place, &why);
+        };
+        let Some((name, values)) = words.split_first() else {
+            return;
+        };
+        let name = words::to_text(name);
+        let is_binary = values.iter().any(|word| str::from_utf8(word).is_err());
+        match (
+            Place::find(&name).and_then(|one| one.directive().id),
+            values,
+        ) {
+            (Some(Name::User), _) => self.add_user(values.to_vec(), place, depth + 1),
+            (Some(Name::Requirepass), [password]) if is_binary => {
+                let password = Value::Bytes(password.clone());
+                self.config.set_value(Name::Requirepass, password);
+            }
+            _ if str::from_utf8(line).is_err() => self.refuse(place, "the line is not in UTF-8"),
+            _ => {
+                if is_binary {
+                    let notice = format!("{name} is not UTF-8: its escapes are read as Latin-1");
+                    self.config.note(notice);
+                }
+                let values: Vec<String> = values.iter().map(|word| words::to_text(word)).collect();
+                self.apply_at(&name, &values, place, depth);
             }
         }
     }
 
     /// Sets one directive; `place` says where it stood.
     pub fn apply(&mut self, name: &str, values: &[String], place: &str) {
-        self.apply_at(name, values, place, 0);
+        match name.eq_ignore_ascii_case(Name::User.as_str()) {
+            true => self.add_user(values.iter().cloned().map(Vec::from).collect(), place, 0),
+            false => self.apply_at(name, values, place, 0),
+        }
+    }
+
+    fn add_user(&mut self, values: Vec<Vec<u8>>, place: &str, rank: usize) {
+        // Several words may come as one: `--user "alice on"`.
+        let words = match values.as_slice() {
+            [one] => words::split_bytes(one),
+            _ => Some(values),
+        };
+        match words {
+            None => self.refuse(place, "'user': unbalanced quotes"),
+            Some(words) if words.is_empty() => {}
+            Some(words) => self.users.push(UserLine { rank, words }),
+        }
+    }
+
+    /// Of the lines that name one user, keeps those of the lowest rank. `CONFIG REWRITE` writes every user into
+    /// the main file, also those of included files and of the command line.
+    fn settle_users(&mut self) {
+        let mut lowest: HashMap<&[u8], usize> = HashMap::new();
+        for user in &self.users {
+            let rank = lowest.entry(&user.words[0]).or_insert(user.rank);
+            *rank = user.rank.min(*rank);
+        }
+        let mut lines = self.config.user_lines().to_vec();
+        for user in &self.users {
+            if lowest[&user.words[0][..]] == user.rank {
+                let words: Vec<String> = user.words.iter().map(words::quote).collect();
+                lines.push(words.join(" "));
+            }
+        }
+        self.config.set_value(Name::User, Value::List(lines));
     }
 
     fn apply_at(&mut self, name: &str, values: &[String], place: &str, depth: usize) {
@@ -110,6 +176,9 @@ impl Reader {
                 _ => Err("a command's name and its new one are needed".into()),
             };
             return self.check(renamed, name, values, place);
+        }
+        if name.eq_ignore_ascii_case("loadmodule") {
+            return self.skip_module(values, place);
         }
         let Some(found) = Place::find(name) else {
             return self.apply_unknown(name, place);
@@ -125,9 +194,30 @@ impl Reader {
             }
             _ => None,
         };
-        let values = split.as_deref().unwrap_or(values);
+        let substitute = self.substitute(directive.id, values);
+        let values = split.as_deref().or(substitute.as_deref()).unwrap_or(values);
         let assigned = self.config.assign(found, values);
         self.check(assigned, directive.name, values, place);
+    }
+
+    /// Replaces a value that only Redis has, with a notice.
+    fn substitute(&mut self, name: Option<Name>, values: &[String]) -> Option<Vec<String>> {
+        let (Some(name), [value]) = (name, values) else {
+            return None;
+        };
+        let (nearest, why) = foreign::substitute(name, value)?;
+        let notice = format!("{name} is '{nearest}' instead of '{value}': {why}");
+        self.config.note(notice);
+        Some(vec![nearest])
+    }
+
+    fn skip_module(&mut self, values: &[String], place: &str) {
+        match values.first().filter(|path| modules::is_bundled(path)) {
+            Some(path) => self.config.note(format!(
+                "loadmodule {path} has no effect: the module's commands are not supported"
+            )),
+            None => self.refuse(place, "'loadmodule': modules of Redis cannot be loaded"),
+        }
     }
 
     fn apply_unknown(&mut self, name: &str, place: &str) {
@@ -136,9 +226,11 @@ impl Reader {
             let notice = format!("{name} has no effect: only older versions of Redis have it");
             return self.config.note(notice);
         }
-        let why = if name.eq_ignore_ascii_case("loadmodule") {
-            "'loadmodule': modules of Redis cannot be loaded".to_string()
-        } else if let Some((name, _)) = name.split_once('=') {
+        if modules::is_setting(&name.to_ascii_lowercase()) {
+            let notice = format!("{name} has no effect: modules cannot be loaded");
+            return self.config.note(notice);
+        }
+        let why = if let Some((name, _)) = name.split_once('=') {
             format!("write '{0} value' in place of '{0}=value'", readable(name))
         } else {
             let shown = readable(name);
@@ -253,7 +345,7 @@ impl Config {
     pub(super) fn read_text(&mut self, text: &str) -> Result<(), Fatal> {
         let mut reader = Reader::new(|_, _| Ok(()));
         reader.config = self.clone();
-        reader.read_text(text, "f", 0);
+        reader.read_text(text.as_bytes(), "f", 0);
         *self = reader.finish()?;
         Ok(())
     }

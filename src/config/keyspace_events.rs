@@ -62,6 +62,9 @@ impl EventClass {
     }
 }
 
+/// Letters of Redis 8 for events that are not sent here.
+pub(super) const UNSUPPORTED_CLASSES: [char; 6] = ['o', 'c', 'S', 'T', 'I', 'V'];
+
 /// What `A` stands for: the first ten.
 const ALL: u16 = EventClass::New as u16 - 1;
 
@@ -85,6 +88,8 @@ impl FromStr for KeyspaceEvents {
             bits |= match LETTERS.iter().find(|(known, _)| *known == letter) {
                 Some((_, class)) => *class as u16,
                 None if letter == 'A' => ALL,
+                // Array events: there are no arrays.
+                None if letter == 'a' => 0,
                 None => {
                     return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into());
                 }

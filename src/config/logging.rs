@@ -18,6 +18,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::error::Fatal;
+use crate::escape;
 
 use super::settings::Config;
 use super::typed::LogLevel;
@@ -54,13 +55,21 @@ impl Logging {
                 let file = LogFile::open(path)
                     .map_err(|error| Fatal::io("opening the logfile", path, error))?;
                 registry
-                    .with(lines.with_ansi(false).with_writer(Mutex::new(file)))
+                    .with(
+                        lines
+                            .with_ansi(false)
+                            .with_writer(Mutex::new(OneLine(file))),
+                    )
                     .try_init()
             }
             None => {
                 let colour = io::stderr().is_terminal();
                 registry
-                    .with(lines.with_ansi(colour).with_writer(io::stderr))
+                    .with(
+                        lines
+                            .with_ansi(colour)
+                            .with_writer(|| OneLine(io::stderr())),
+                    )
                     .try_init()
             }
         };
@@ -92,6 +101,23 @@ impl Logging {
                 .parse()
                 .map(|filter: Targets| self.filter.reload(filter));
         }
+    }
+}
+
+/// Keeps each event on one line, whatever text of users or peers it quotes. Each write is one event.
+struct OneLine<W>(W);
+
+impl<W: Write> Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        // ESC starts the formatter's colours.
+        let line = escape::escaped(&text, |c| c != '\x1b' && escape::is_control(c));
+        self.0.write_all(format!("{line}\n").as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

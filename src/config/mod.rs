@@ -22,8 +22,11 @@ mod help;
 mod keyspace_events;
 mod level;
 mod logging;
+mod modules;
 mod output_limit;
 mod rewrite;
+#[cfg(test)]
+mod round_trip_tests;
 mod settings;
 mod startup;
 mod table;

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use super::directive::Effect;
+use super::file::BOM;
 use super::settings::Config;
 use super::table::{DIRECTIVES, Name, Place};
 use super::words;
@@ -25,39 +26,43 @@ impl Config {
                 "The server is running without a config file",
             ));
         };
-        let text = self.rewritten(&fs::read_to_string(path)?);
-        replace_file(path, text.as_bytes())
+        replace_file(path, &self.rewritten_bytes(&fs::read(path)?))
     }
 
     /// `old` with every directive that it names at its present value: on the line where it first
     /// stood, further lines of it dropped. What differs from its default and is not named is
     /// added at the end; comments, includes and blank lines stay.
-    pub(super) fn rewritten(&self, old: &str) -> String {
-        let mut out = String::new();
+    pub(super) fn rewritten_bytes(&self, old: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut signed = false;
         let mut done = HashSet::new();
-        for line in old.trim_start_matches('\u{feff}').lines() {
+        let old = old.strip_prefix(BOM).unwrap_or(old);
+        for line in old.split_inclusive(|byte| *byte == b'\n') {
+            let line = line.strip_suffix(b"\n").unwrap_or(line);
+            let line = line.strip_suffix(b"\r").unwrap_or(line);
+            signed |= line == SIGNATURE.as_bytes();
             match named(line).filter(|name| is_kept_in_file(*name)) {
                 Some(name) if self.is_dropped(name) => {}
                 Some(name) if done.insert(name) => self.write_lines(name, &mut out),
                 Some(_) => {}
                 None => {
-                    out.push_str(line);
-                    out.push('\n');
+                    out.extend_from_slice(line);
+                    out.push(b'\n');
                 }
             }
         }
-        let mut signed = old.lines().any(|line| line == SIGNATURE);
+        let defaults = Config::default();
         for directive in DIRECTIVES {
             let Some(name) = directive.id else {
                 continue;
             };
             let is_said = done.contains(&name) || self.is_dropped(name);
-            if is_said || !is_kept_in_file(name) || !self.is_changed(name) {
+            if is_said || !is_kept_in_file(name) || self.value(name) == defaults.value(name) {
                 continue;
             }
             if !signed {
-                out.push_str(SIGNATURE);
-                out.push('\n');
+                out.extend_from_slice(SIGNATURE.as_bytes());
+                out.push(b'\n');
                 signed = true;
             }
             self.write_lines(name, &mut out);
@@ -75,9 +80,9 @@ impl Config {
         }
     }
 
-    fn write_lines(&self, name: Name, out: &mut String) {
+    fn write_lines(&self, name: Name, out: &mut Vec<u8>) {
         for line in self.value(name).lines(name.directive().kind) {
-            out.push_str(&format!("{name} {line}\n"));
+            out.extend_from_slice(format!("{name} {line}\n").as_bytes());
         }
     }
 }
@@ -112,12 +117,9 @@ pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 /// The directive that a line sets.
-fn named(line: &str) -> Option<Name> {
-    let line = line.trim();
-    if line.starts_with('#') {
-        return None;
-    }
-    Place::find(words::split(line)?.first()?)?.directive().id
+fn named(line: &[u8]) -> Option<Name> {
+    let name = words::to_text(words::split_bytes(line)?.first()?);
+    Place::find(&name)?.directive().id
 }
 
 /// What can have one value only, or has no effect, leaves its line as it was.
@@ -133,6 +135,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    impl Config {
+        pub(in crate::config) fn rewritten(&self, old: &str) -> String {
+            String::from_utf8(self.rewritten_bytes(old.as_bytes())).unwrap()
+        }
+    }
 
     #[test]
     fn comments_and_order_stay() {

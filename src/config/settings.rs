@@ -243,7 +243,11 @@ impl Config {
             let is_new = value != *current;
             match directive.effect {
                 Effect::Cluster => for_all.push((directive.name.to_string(), value.show())),
-                Effect::Users => password = Some(value.show()),
+                Effect::Users => {
+                    password = Some(value.show());
+                    // `CONFIG REWRITE` must not write the previous password.
+                    next.values[place.index()] = value;
+                }
                 Effect::Start if is_new => {
                     return Err(refused("can't set immutable config".into()));
                 }
@@ -267,6 +271,7 @@ impl Config {
         }
         let changed = DIRECTIVES
             .iter()
+            .filter(|directive| !matches!(directive.effect, Effect::Users))
             .filter_map(|directive| directive.id)
             .filter(|&name| {
                 let text = next.show(name);
@@ -303,17 +308,16 @@ impl Config {
         }
     }
 
+    pub(super) fn set_value(&mut self, name: Name, value: Value) {
+        self.values[name as usize] = value;
+    }
+
     pub(super) fn set_file(&mut self, file: PathBuf) {
         self.file = Some(file);
     }
 
     pub(super) fn value(&self, name: Name) -> &Value {
         &self.values[name as usize]
-    }
-
-    /// Whether a directive differs from its default.
-    pub(super) fn is_changed(&self, name: Name) -> bool {
-        Config::default().value(name) != self.value(name)
     }
 }
 

@@ -156,7 +156,7 @@ fn refusals_are_redis_texts() {
         (
             &[("databases", "32")],
             "databases",
-            "argument must be between 1 and 16 inclusive",
+            "it stays '16': there are always 16",
         ),
         (
             &[("databases", "8")],

@@ -103,7 +103,7 @@ impl Config {
             reader.config.set_file(path);
         }
         if line.stdin {
-            reader.read_text(&stdin()?, "stdin", 0);
+            reader.read_text(stdin()?.as_bytes(), "stdin", 0);
         }
         for (name, values) in &line.options {
             reader.apply(name, values, "command line");

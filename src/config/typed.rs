@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::limits::STREAM_BLOCK_BYTES;
+
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
 use super::output_limit::OutputLimits;
@@ -185,13 +187,30 @@ impl Config {
         Some((self.text(Name::Unixsocket), permissions)).filter(|(path, _)| !path.is_empty())
     }
 
+    /// The group that is to own the Unix socket.
+    pub fn unix_socket_group(&self) -> Option<&str> {
+        Some(self.text(Name::Unixsocketgroup)).filter(|group| !group.is_empty())
+    }
+
+    /// Whether a client may use `DEBUG`.
+    pub fn allows_debug(&self, is_local: bool) -> bool {
+        match self.text(Name::EnableDebugCommand) {
+            "local" => is_local,
+            word => word == "yes",
+        }
+    }
+
     pub fn protected_mode(&self) -> bool {
         matches!(self.value(Name::ProtectedMode), Value::Flag(true))
     }
 
     /// The default user's password, as the file has it.
-    pub fn password(&self) -> Option<&str> {
-        Some(self.text(Name::Requirepass)).filter(|text| !text.is_empty())
+    pub fn password(&self) -> Option<&[u8]> {
+        let password = match self.value(Name::Requirepass) {
+            Value::Bytes(bytes) => bytes,
+            _ => self.text(Name::Requirepass).as_bytes(),
+        };
+        Some(password).filter(|bytes| !bytes.is_empty())
     }
 
     /// The file of users.
@@ -241,13 +260,13 @@ impl Config {
 
     /// Bytes of changes that are kept for replicas of Redis.
     pub fn backlog_bytes(&self) -> u64 {
-        self.int(Name::ReplBacklogSize) as u64
+        (self.int(Name::ReplBacklogSize) as u64).max(STREAM_BLOCK_BYTES as u64)
     }
 
     /// For how long they are kept once none follows, in ms. `None`: for ever.
     pub fn backlog_ttl_ms(&self) -> Option<u64> {
         let seconds = self.int(Name::ReplBacklogTtl) as u64;
-        (seconds > 0).then_some(seconds * 1000)
+        (seconds > 0).then_some(seconds.min(i64::MAX as u64 / 1000) * 1000)
     }
 
     pub fn output_limits(&self) -> OutputLimits {
@@ -421,6 +440,12 @@ impl Config {
     /// Microseconds from which a command is kept in the slow log; `None` keeps none.
     pub fn slowlog_us_min(&self) -> Option<u64> {
         u64::try_from(self.int(Name::SlowlogLogSlowerThan)).ok()
+    }
+
+    /// Arguments that a slow log entry keeps, and bytes of each.
+    pub fn slowlog_entry_max(&self) -> (usize, usize) {
+        let arguments = self.int(Name::SlowlogEntryMaxArgc) as usize;
+        (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)
     }
 
     pub fn slowlog_len_max(&self) -> usize {

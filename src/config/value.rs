@@ -19,6 +19,8 @@ pub(super) enum Value {
     /// One of the words that the directive knows.
     Word(&'static str),
     Text(String),
+    /// A password that is not UTF-8.
+    Bytes(Vec<u8>),
     List(Vec<String>),
     Durability(Durability),
     Consistency(Consistency),
@@ -35,6 +37,7 @@ impl Value {
             Value::Percent(share) => format!("{share}%"),
             Value::Word(word) => (*word).into(),
             Value::Text(text) => text.clone(),
+            Value::Bytes(bytes) => words::to_text(bytes),
             Value::List(items) => items.join(" "),
             Value::Durability(level) => level.to_string(),
             Value::Consistency(level) => level.to_string(),
@@ -50,11 +53,14 @@ impl Value {
                 vec![format_memory(*bytes as u64)]
             }
             Value::Text(text) => vec![words::quote(text)],
-            Value::KeyspaceEvents(events) => vec![words::quote(&events.to_string())],
+            Value::Bytes(bytes) => vec![words::quote(bytes)],
+            Value::KeyspaceEvents(events) => vec![words::quote(events.to_string())],
             Value::List(lines) if matches!(kind, Kind::Lines) => lines.clone(),
             Value::List(items) if items.is_empty() => vec!["\"\"".into()],
+            // A single word is split once more when it is read.
+            Value::List(items) if items.len() == 1 => vec![words::quote(words::quote(&items[0]))],
             Value::List(items) => {
-                let quoted: Vec<String> = items.iter().map(|item| words::quote(item)).collect();
+                let quoted: Vec<String> = items.iter().map(words::quote).collect();
                 vec![quoted.join(" ")]
             }
             Value::OutputLimits(limits) => limits.lines(),
@@ -87,7 +93,7 @@ impl Directive {
                     _ => Vec::new(),
                 };
                 let line = line.iter().filter(|word| !word.is_empty());
-                let line: Vec<String> = line.map(|word| words::quote(word)).collect();
+                let line: Vec<String> = line.map(words::quote).collect();
                 lines.extend((!line.is_empty()).then(|| line.join(" ")));
                 Ok(Value::List(lines))
             }

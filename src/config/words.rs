@@ -1,98 +1,117 @@
 //! Lines of a configuration file to words and back, by Redis' rules of quoting.
 
+use std::fmt::Write;
+
+use crate::escape::is_control;
+
+/// As C's `isspace`.
+fn is_blank(byte: u8) -> bool {
+    matches!(byte, 9..=13 | b' ')
+}
+
 /// Splits a line at blanks. Double quotes know `\n \r \t \b \a \" \\ \xHH`; single quotes know
 /// `\'`. `None` when a quote is not closed or something other than a blank follows it.
-pub fn split(line: &str) -> Option<Vec<String>> {
+pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
-    let mut chars = line.chars().peekable();
     loop {
-        while chars.next_if(|c| c.is_whitespace()).is_some() {}
-        let Some(&first) = chars.peek() else {
+        let Some(start) = line.iter().position(|byte| !is_blank(*byte)) else {
             return Some(words);
         };
-        let mut word = String::new();
-        if first == '"' || first == '\'' {
-            chars.next();
-            quoted(&mut chars, first, &mut word)?;
-            if chars.peek().is_some_and(|c| !c.is_whitespace()) {
-                return None;
-            }
-        } else {
-            while let Some(c) = chars.next_if(|c| !c.is_whitespace()) {
-                match c {
-                    // A quote may open in the middle of a word (`a"b c"`), as in Redis.
-                    '"' | '\'' => {
-                        quoted(&mut chars, c, &mut word)?;
-                        if chars.peek().is_some_and(|c| !c.is_whitespace()) {
-                            return None;
-                        }
-                    }
-                    c => word.push(c),
+        line = &line[start..];
+        let mut word = Vec::new();
+        while let Some((&byte, rest)) = line.split_first().filter(|(byte, _)| !is_blank(**byte)) {
+            line = rest;
+            // A quote may open in the middle of a word (`a"b c"`), as in Redis.
+            if matches!(byte, b'"' | b'\'') {
+                line = quoted(line, byte, &mut word)?;
+                if line.first().is_some_and(|next| !is_blank(*next)) {
+                    return None;
                 }
+            } else {
+                word.push(byte);
             }
         }
         words.push(word);
     }
 }
 
-/// Reads up to the closing `quote`.
-fn quoted(
-    chars: &mut std::iter::Peekable<std::str::Chars<'_>>,
-    quote: char,
-    word: &mut String,
-) -> Option<()> {
-    while let Some(c) = chars.next() {
-        match c {
-            c if c == quote => return Some(()),
-            '\\' if quote == '"' => match chars.next()? {
-                'n' => word.push('\n'),
-                'r' => word.push('\r'),
-                't' => word.push('\t'),
-                'b' => word.push('\u{8}'),
-                'a' => word.push('\u{7}'),
-                'x' => {
-                    let mut ahead = chars.clone();
-                    let digits = (ahead.next(), ahead.next());
-                    let byte = match digits {
-                        (Some(high), Some(low)) => high.to_digit(16).zip(low.to_digit(16)),
-                        _ => None,
-                    };
-                    match byte.and_then(|(high, low)| char::from_u32(high * 16 + low)) {
-                        Some(byte) => {
-                            word.push(byte);
-                            *chars = ahead;
-                        }
-                        None => word.push('x'),
-                    }
-                }
-                other => word.push(other),
-            },
-            '\\' if chars.peek() == Some(&'\'') => word.extend(chars.next()),
-            c => word.push(c),
-        }
-    }
-    None
+/// As [`split_bytes`], with each word as [`to_text`] decodes it.
+pub fn split(line: &str) -> Option<Vec<String>> {
+    let words = split_bytes(line.as_bytes())?;
+    Some(words.iter().map(|word| to_text(word)).collect())
 }
 
-/// The word as [`split`] reads it back: in double quotes where it must be.
-pub fn quote(word: &str) -> String {
-    let plain = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '\'' | '\\');
-    if !word.is_empty() && !word.starts_with('#') && word.chars().all(plain) {
-        return word.to_string();
+/// Decodes UTF-8. Invalid bytes are read as Latin-1, which is what earlier releases made of `\xHH`.
+pub(super) fn to_text(word: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in word.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().copied().map(char::from));
+    }
+    text
+}
+
+/// Reads up to the closing `quote` and returns what follows it.
+fn quoted<'l>(mut line: &'l [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'l [u8]> {
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    loop {
+        let (byte, used) = match *line {
+            [] => return None,
+            [byte, ..] if byte == quote => return Some(&line[1..]),
+            [b'\\', b'x', high, low, ..] if quote == b'"' => match digit(high).zip(digit(low)) {
+                Some((high, low)) => ((high * 16 + low) as u8, 4),
+                None => (b'x', 2),
+            },
+            [b'\\', escaped, ..] if quote == b'"' => match escaped {
+                b'n' => (b'\n', 2),
+                b'r' => (b'\r', 2),
+                b't' => (b'\t', 2),
+                b'b' => (8, 2),
+                b'a' => (7, 2),
+                other => (other, 2),
+            },
+            [b'\\', b'\'', ..] => (b'\'', 2),
+            [byte, ..] => (byte, 1),
+        };
+        word.push(byte);
+        line = &line[used..];
+    }
+}
+
+/// The word as [`split_bytes`] reads it back: in double quotes where it must be.
+pub fn quote(word: impl AsRef<[u8]>) -> String {
+    let word = word.as_ref();
+    let plain = |c: char| !c.is_whitespace() && !is_control(c) && !matches!(c, '"' | '\'' | '\\');
+    if let Ok(text) = std::str::from_utf8(word)
+        && !text.is_empty()
+        && !text.starts_with('#')
+        && text.chars().all(plain)
+    {
+        return text.to_string();
     }
     let mut out = String::from('"');
-    for c in word.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            c if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", c as u32)),
-            c => out.push(c),
+    for chunk in word.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '"' | '\\' => out.extend(['\\', c]),
+                '\n' => out.push_str("\\n"),
+                '\r' => out.push_str("\\r"),
+                '\t' => out.push_str("\\t"),
+                c if is_control(c) => push_hex(c.encode_utf8(&mut [0; 4]).as_bytes(), &mut out),
+                c => out.push(c),
+            }
         }
+        push_hex(chunk.invalid(), &mut out);
     }
     out.push('"');
     out
+}
+
+fn push_hex(bytes: &[u8], out: &mut String) {
+    for byte in bytes {
+        // Writing to a string cannot fail.
+        let _ = write!(out, "\\x{byte:02x}");
+    }
 }
 
 #[cfg(test)]
@@ -114,6 +133,9 @@ mod tests {
             ),
             ("dir '/a \\'b'", Some(vec!["dir", "/a 'b"])),
             ("x \"\\x41\\xzz\"", Some(vec!["x", "Axzz"])),
+            (r#"dir "/gr\xc3\xbcn""#, Some(vec!["dir", "/grün"])),
+            (r#"dir "/gr\xfcn""#, Some(vec!["dir", "/grün"])),
+            ("user a\u{a0}b", Some(vec!["user", "a\u{a0}b"])),
             ("dir \"open", None),
             ("dir \"a\"b", None),
             ("dir 'open", None),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::escape;
 use crate::limits::ERROR_CODES_MAX;
 
 use super::commands::CommandMetrics;
@@ -113,11 +114,24 @@ impl Counters {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorCounts(BTreeMap<String, u64>);
 
+/// An error code ends within so many bytes, as in Redis.
+const CODE_BYTES_MAX: usize = 32;
+
 impl ErrorCounts {
-    /// Counts an error reply by its text (without the leading `-`): its first word.
+    /// Counts an error reply by its text (without the leading `-`): its first word, or `ERR` where that is
+    /// no code. A script chooses the word, which becomes part of a field's name in `INFO`.
     pub fn record(&mut self, text: &str) {
-        let code = text.split(' ').next().unwrap_or("ERR");
-        self.add(code, 1);
+        // The client sees line breaks as spaces.
+        let end = text
+            .bytes()
+            .take(CODE_BYTES_MAX)
+            .position(|byte| b" \r\n".contains(&byte));
+        let code = end.filter(|end| *end > 0).map_or("ERR", |end| &text[..end]);
+        let is_special = |c: char| matches!(c, '#' | ':') || escape::is_control(c);
+        match code.contains(is_special) {
+            true => self.add(&code.replace(is_special, "_"), 1),
+            false => self.add(code, 1),
+        }
     }
 
     fn add(&mut self, code: &str, count: u64) {

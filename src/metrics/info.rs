@@ -2,6 +2,8 @@
 
 use std::fmt::{Display, Write};
 
+use crate::escape;
+
 use super::exposition::exposition;
 use super::sections::{
     clients, cluster, commandstats, cpu, errorstats, eventual, keyspace, latencystats, memory,
@@ -69,6 +71,8 @@ pub(super) struct Lines(String);
 
 impl Lines {
     pub fn add(&mut self, name: &str, value: impl Display) -> &mut Self {
+        let value = value.to_string();
+        let (name, value) = (escape::line(name), escape::line(&value));
         // Writing to a string cannot fail.
         let _ = write!(self.0, "{name}:{value}\r\n");
         self

@@ -2,10 +2,6 @@
 
 use std::collections::VecDeque;
 
-/// Arguments of an entry, and bytes of each, as Redis keeps them.
-const ARGUMENTS_MAX: usize = 32;
-const ARGUMENT_BYTES_MAX: usize = 128;
-
 /// A command that was slow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlowEntry {
@@ -22,14 +18,18 @@ pub struct SlowEntry {
 impl SlowEntry {
     /// What is kept of a command's `count` words, of which `word` gives each: as Redis, the first of many, and
     /// the begin of a long one. Copies no more than that.
-    pub fn cut<'w>(count: usize, word: impl Fn(usize) -> &'w [u8]) -> Vec<Vec<u8>> {
-        let kept = match count > ARGUMENTS_MAX {
-            true => ARGUMENTS_MAX - 1,
+    pub fn cut<'w>(
+        count: usize,
+        (arguments_max, bytes_max): (usize, usize),
+        word: impl Fn(usize) -> &'w [u8],
+    ) -> Vec<Vec<u8>> {
+        let kept = match count > arguments_max {
+            true => arguments_max - 1,
             false => count,
         };
         let cut = |at| {
             let word = word(at);
-            let Some((begin, more)) = word.split_at_checked(ARGUMENT_BYTES_MAX) else {
+            let Some((begin, more)) = word.split_at_checked(bytes_max) else {
                 return word.to_vec();
             };
             match more.len() {
@@ -78,7 +78,7 @@ mod tests {
     fn entries_are_bounded_and_cut() {
         let mut log = SlowLog::default();
         for us in 0..5 {
-            let arguments = SlowEntry::cut(40, |_| &[b'x'; 200]);
+            let arguments = SlowEntry::cut(40, (32, 128), |_| &[b'x'; 200]);
             let entry = SlowEntry {
                 id: 0,
                 time_s: 1,

@@ -1,6 +1,7 @@
 //! A connection as others see it.
 
 use crate::clock;
+use crate::escape;
 use crate::resp::Protocol;
 use crate::session::{Role, Session, TrackingMode};
 
@@ -42,15 +43,15 @@ impl ClientView<'_> {
             .transaction
             .as_ref()
             .map_or(-1, |one| one.queued.len() as i64);
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let text = |bytes: &[u8]| escape::field(&String::from_utf8_lossy(bytes)).into_owned();
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={} multi={queued} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=16384 \
              rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}\n",
             session.id,
-            session.address,
-            session.local_address,
+            escape::field(&session.address),
+            escape::field(&session.local_address),
             self.descriptor,
             text(&session.name),
             age_s(session.connected_at_ms),

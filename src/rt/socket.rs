@@ -52,12 +52,37 @@ fn reusable(address: SocketAddr) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Listens on a Unix socket with this path, whose permissions it sets where they are given. What a server that
+/// The id of the group with this name.
+///
+/// # Errors
+/// `NotFound` where there is none; as getgrnam_r(3).
+pub fn group_id(name: &str) -> io::Result<u32> {
+    let name = std::ffi::CString::new(name)?;
+    // It has to hold the names of all members.
+    let mut buffer: Vec<libc::c_char> = vec![0; 1 << 20];
+    // SAFETY: zeros are a value of it.
+    let mut group: libc::group = unsafe { std::mem::zeroed() };
+    let mut found = std::ptr::null_mut();
+    let (bytes, length) = (buffer.as_mut_ptr(), buffer.len());
+    // SAFETY: the name is terminated, and the other pointers are to live values of the sizes given.
+    match unsafe { libc::getgrnam_r(name.as_ptr(), &mut group, bytes, length, &mut found) } {
+        0 if found.is_null() => Err(io::Error::new(io::ErrorKind::NotFound, "no such group")),
+        0 => Ok(group.gr_gid),
+        error => Err(io::Error::from_raw_os_error(error)),
+    }
+}
+
+/// Listens on a Unix socket with this path, whose permissions and group it sets where they are given. What a server that
 /// ended left there is removed.
 ///
 /// # Errors
-/// As bind(2), listen(2) and chmod(2); `AddrInUse` where somebody listens there.
-pub fn listen_locally(path: &str, permissions: Option<u32>, backlog: i32) -> io::Result<OwnedFd> {
+/// As bind(2), listen(2), chown(2) and chmod(2); `AddrInUse` where somebody listens there.
+pub fn listen_locally(
+    path: &str,
+    permissions: Option<u32>,
+    group: Option<u32>,
+    backlog: i32,
+) -> io::Result<OwnedFd> {
     if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket()) {
         match UnixStream::connect(path) {
             Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
@@ -94,6 +119,9 @@ pub fn listen_locally(path: &str, permissions: Option<u32>, backlog: i32) -> io:
         return Err(io::Error::last_os_error());
     }
     // Before anybody can connect.
+    if group.is_some() {
+        std::os::unix::fs::chown(path, None, group)?;
+    }
     if let Some(permissions) = permissions {
         fs::set_permissions(path, fs::Permissions::from_mode(permissions))?;
     }

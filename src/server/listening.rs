@@ -20,6 +20,8 @@ pub struct Listening {
     handshakes: Option<Handshakes>,
     /// The path of a Unix socket, and its permissions.
     local: Option<(String, Option<u32>)>,
+    /// The group that is to own that socket.
+    group: Option<u32>,
     backlog: i32,
 }
 
@@ -38,7 +40,12 @@ impl Listening {
             _ => Some(Handshakes::new(Settings::of(config)).map_err(Fatal::Setup)?),
         };
         let local = config.unix_socket();
+        let group = local.and(config.unix_socket_group()).map(|name| {
+            socket::group_id(name)
+                .map_err(|error| Fatal::Setup(format!("unixsocketgroup {name}: {error}")))
+        });
         Ok(Listening {
+            group: group.transpose()?,
             addresses: at(config.port())?,
             secured: at(config.tls_port())?,
             handshakes,
@@ -70,7 +77,7 @@ impl Listening {
         if let Some((path, permissions)) = &self.local
             && is_first
         {
-            let socket = socket::listen_locally(path, *permissions, self.backlog);
+            let socket = socket::listen_locally(path, *permissions, self.group, self.backlog);
             let socket = socket.map_err(|error| {
                 Fatal::Setup(format!("cannot listen on unixsocket {path}: {error}"))
             })?;

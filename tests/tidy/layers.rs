@@ -8,6 +8,7 @@ const RANKS: &[(&str, u32)] = &[
     ("clock", 0),
     ("compat", 0),
     ("error", 0),
+    ("escape", 0),
     ("glob", 0),
     ("limits", 0),
     ("slot", 0),

@@ -42,6 +42,7 @@ pub(in crate::node) struct Outboxes {
     pub slow_us_min: u64,
     slowlog_us_min: u64,
     slowlog_len_max: usize,
+    slowlog_entry_max: (usize, usize),
     latency_us_min: u64,
     refusals_len_max: usize,
     /// What this core asks itself.
@@ -76,6 +77,7 @@ impl Outboxes {
             slow_us_min: 0,
             slowlog_us_min: 0,
             slowlog_len_max: 0,
+            slowlog_entry_max: config.slowlog_entry_max(),
             latency_us_min: 0,
             refusals_len_max: 0,
             to_self: VecDeque::new(),
@@ -104,6 +106,7 @@ impl Outboxes {
     pub fn configure(&mut self, config: &Config) {
         self.slowlog_us_min = config.slowlog_us_min().unwrap_or(u64::MAX);
         self.slowlog_len_max = config.slowlog_len_max();
+        self.slowlog_entry_max = config.slowlog_entry_max();
         let latency_ms_min = config.latency_ms_min().unwrap_or(u64::MAX);
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.refusals_len_max = config.acl_log_len_max();
@@ -166,7 +169,7 @@ impl Outboxes {
             id: 0,
             time_s,
             us,
-            arguments: SlowEntry::cut(args.len(), word),
+            arguments: SlowEntry::cut(args.len(), self.slowlog_entry_max, word),
             address: session
                 .map(|session| session.address.clone())
                 .unwrap_or_default(),

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use crate::acl::{DEFAULT, Password, is_name, merged, without_clear_text};
 use crate::command::{
-    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, mutation, reading, user_show, users_of_file,
+    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, mutation, reading, redacted, user_show,
+    users_of_file,
 };
-use crate::config::{replace_file, words};
+use crate::config::replace_file;
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Refused;
@@ -171,17 +172,6 @@ impl Engine {
         arguments.extend(rules);
         self.change_users(client, id, SET_USER, &arguments)
     }
-
-    /// The users as lines of a configuration file, without their first word.
-    pub(super) fn user_lines(&self) -> Vec<String> {
-        let line = |line: &[u8]| {
-            let line = String::from_utf8_lossy(line).into_owned();
-            let words = line.split(' ').skip(1).map(words::quote);
-            words.collect::<Vec<_>>().join(" ")
-        };
-        let users = self.users.iter().map(|user| user_show::user_line(user));
-        users.map(|user| line(&user)).collect()
-    }
 }
 
 /// `ACL SETUSER name [rule ..]`
@@ -197,7 +187,7 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     let rules = match merged(&words.collect::<Vec<_>>()) {
         Ok(rules) => rules,
         Err(open) => {
-            let open = String::from_utf8_lossy(open);
+            let open = redacted(open);
             return answer(
                 client,
                 Err(Error::new(format!(
@@ -208,9 +198,10 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     };
     let reading = reading(&engine.config);
     let known = engine.users.get(name).map(Arc::as_ref);
-    if let Err(error) = check_rules(known, name, &rules, &reading) {
-        return answer(client, Err(error));
-    }
+    let rules = match check_rules(known, name, &rules, &reading) {
+        Ok(rules) => rules,
+        Err(error) => return answer(client, Err(error)),
+    };
     let all_channels: &[u8] = if reading.all_channels { b"1" } else { b"0" };
     let mut arguments = vec![all_channels.to_vec(), name.to_vec()];
     arguments.extend(

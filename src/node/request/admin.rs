@@ -1,6 +1,7 @@
 //! Commands about the node as a whole, and how one core asks the others for them.
 
 use crate::catalog::{Change, version_of_setting};
+use crate::command::user_show::config_line;
 use crate::command::{CATALOG, command, configure, mutation};
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
@@ -82,7 +83,7 @@ fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> F
     }
     let failed = |error| Error::new(format!("ERR Rewriting config file: {error}"));
     let mut config = engine.config.clone();
-    config.set_users(engine.user_lines());
+    config.set_users(engine.users.iter().map(|user| config_line(user)).collect());
     let written = config.rewrite().map_err(failed);
     answer(client, written.map(|()| Reply::Ok))
 }
@@ -122,7 +123,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     let pairs = words.chunks_exact(2);
     let pairs = pairs.map(|pair| (pair[0].clone(), pair[1].clone()));
     let own = changes.own;
-    let is_for_some = !own.is_empty();
+    let is_for_some = !own.is_empty() || changes.password.is_some();
     let question = Question::Configure(pairs.collect(), own);
     if changes.for_all.is_empty() && changes.password.is_none() {
         return engine.ask(client, request.id, question, Purpose::Done);

@@ -1,6 +1,7 @@
 //! `DEBUG`: what tests and tools ask of a server, of this node alone where nothing else is said.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::net::SocketAddr;
 
 use crate::command::{DIGEST, LOOK, VALUE_DIGESTS, by_id};
 use crate::config::parse_memory;
@@ -45,8 +46,23 @@ const HELP: &[&str] = &[
 /// Largest size that Redis takes for elements that stand alone.
 const PACKED_BYTES_MAX: u64 = 4 << 30;
 
+const DISABLED: Error = Error::fixed(
+    "ERR DEBUG command not allowed. See enable-debug-command, which takes effect at the next start",
+);
+
+/// Whether a client is in this process, on the Unix socket or on loopback.
+fn is_local(client: &Client) -> bool {
+    let session = &client.session;
+    let peer = session.address.parse::<SocketAddr>();
+    let is_loopback = peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+    is_loopback || session.is_local || session.login.name().is_none()
+}
+
 /// `DEBUG ..`
 pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    if !engine.config.allows_debug(is_local(client)) {
+        return answer(client, Err(DISABLED));
+    }
     let args = request.args;
     let word = args.at(1).unwrap_or_default().to_ascii_lowercase();
     let outcome = match (word.as_slice(), args.len()) {

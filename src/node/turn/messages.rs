@@ -104,7 +104,7 @@ impl Engine {
         let Some([before, now]) = self.raft.as_ref().and_then(|raft| raft.new_leader()) else {
             return;
         };
-        let name = self.config.sentinel_master_name();
+        let name = crate::escape::field(self.config.sentinel_master_name());
         let message = format!(
             "{name} {} {} {} {}",
             before.host, before.port, now.host, now.port

@@ -1,0 +1,49 @@
+//! Modules that come with Redis 8 and Valkey 9, and their settings.
+//!
+//! No module can be loaded. The bundled ones only add commands, which fail with an error here, so their lines do not
+//! stop a start. Any other module may restrict access, for example by authenticating clients, and is refused.
+
+use std::path::Path;
+
+/// File names without `lib` and `.so`.
+const BUNDLED: &[&str] = &[
+    "redisbloom",
+    "redisearch",
+    "redistimeseries",
+    "rejson",
+    "vset",
+    "json",
+    "search",
+    "valkey_bloom",
+    "valkeylua",
+];
+
+/// Prefixes of their settings. `ts-` alone would also match a mistyped `tls-`.
+const SETTINGS: &[&str] = &[
+    "bf-",
+    "cf-",
+    "search-",
+    "ts-chunk-",
+    "ts-compaction-",
+    "ts-duplicate-",
+    "ts-encoding",
+    "ts-ignore-",
+    "ts-libmr-",
+    "ts-num-",
+    "ts-retention-",
+    "bf.",
+    "json.",
+    "lua.",
+    "search.",
+];
+
+/// Whether `path` names a bundled module.
+pub(super) fn is_bundled(path: &str) -> bool {
+    let stem = Path::new(path).file_stem().and_then(|stem| stem.to_str());
+    stem.is_some_and(|stem| BUNDLED.contains(&stem.strip_prefix("lib").unwrap_or(stem)))
+}
+
+/// Whether `name`, in lower case, is a setting of a bundled module.
+pub(super) fn is_setting(name: &str) -> bool {
+    SETTINGS.iter().any(|prefix| name.starts_with(prefix))
+}

@@ -1,0 +1,49 @@
+//! Keeps users' text inside one line, or one field, of a text output.
+//!
+//! Readers disagree about what ends a line or a field: Python's `splitlines` also splits at `\x1c` and U+2028, and
+//! its `split` at U+00A0. Every control character and Unicode separator therefore counts.
+
+use std::borrow::Cow;
+
+/// Whether `c` is a control character or a Unicode line or paragraph separator.
+pub fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}')
+}
+
+/// `text` with control characters escaped, as `\n` or `\u{1c}`.
+pub fn line(text: &str) -> Cow<'_, str> {
+    escaped(text, is_control)
+}
+
+/// As [`line()`], for a field of a space-separated line: whitespace is escaped too.
+pub fn field(text: &str) -> Cow<'_, str> {
+    escaped(text, |c| is_control(c) || c.is_whitespace())
+}
+
+/// `text` with the characters escaped that are `special`.
+pub fn escaped(text: &str, special: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&special) {
+        return Cow::Borrowed(text);
+    }
+    let mut out = String::with_capacity(text.len() + 8);
+    for c in text.chars() {
+        match c {
+            c if !special(c) => out.push(c),
+            '\n' | '\r' | '\t' => out.extend(c.escape_default()),
+            c => out.extend(c.escape_unicode()),
+        }
+    }
+    Cow::Owned(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn separators_are_escaped_and_other_text_is_kept() {
+        let text = "grün a\r\nb\u{1c}c\u{2028}d\u{a0}";
+        assert_eq!(line(text), "grün a\\r\\nb\\u{1c}c\\u{2028}d\u{a0}");
+        assert_eq!(field(text), r"grün\u{20}a\r\nb\u{1c}c\u{2028}d\u{a0}");
+    }
+}

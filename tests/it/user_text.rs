@@ -1,0 +1,181 @@
+//! Users' text makes no lines or fields of its own in any output.
+
+use std::io::BufRead;
+use std::process::Command;
+
+use crate::http::{self, Answer};
+use crate::kit::{Server, Value, bulk, eventually, ok, program};
+
+/// What some reader takes for the end of a line.
+const BREAKS: [&str; 8] = [
+    "\r\n", "\n", "\r", "\x0b", "\x0c", "\x1c", "\u{85}", "\u{2028}",
+];
+
+/// Text that tries to begin a line after each of `breaks`.
+fn forgery(breaks: &[&str]) -> String {
+    breaks
+        .iter()
+        .fold("x".into(), |text: String, one| text + one + "forged:1")
+}
+
+fn expect_no_forged_line(what: &str, text: &str) {
+    for one in BREAKS {
+        assert!(!text.contains(&format!("{one}forged")), "{what}: {text:?}");
+    }
+}
+
+#[test]
+fn not_in_info_metrics_or_the_log() {
+    let (server, client) = http::start(&[]);
+    let mut wire = server.wire();
+    for one in BREAKS {
+        let text = forgery(&[one]) + " not found";
+        let reply = wire.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", &text]);
+        assert!(matches!(reply, Value::Error(_)));
+    }
+    wire.call(&["EVAL", "return {err=string.rep('X', 1000)}", "0"]);
+    let log = "redis.log(redis.LOG_WARNING, ARGV[1])";
+    wire.call(&["EVAL", log, "0", &forgery(&BREAKS)]);
+    let info = wire.run("INFO everything").text();
+    expect_no_forged_line("INFO", &info);
+    let errors = "errorstat_ERR:count=1\r\nerrorstat_x:count=3\r\nerrorstat_x_forged_1:count=5\r\n";
+    assert!(info.contains(errors), "{info}");
+    let metrics = client.ask("GET /metrics").text();
+    assert!(
+        metrics.contains("redis_errors_total{err=\"x_forged_1\"} 5\n"),
+        "{metrics}"
+    );
+    expect_no_forged_line("metrics", &metrics);
+    eventually("the script's line is logged", || {
+        server.said().contains("forged")
+    });
+    expect_no_forged_line("the log", &server.said());
+}
+
+#[test]
+fn not_in_fields_of_info_that_show_settings() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join(forgery(&BREAKS));
+    std::fs::write(&file, "").unwrap();
+    let server = Server::start_from(&file, 1);
+    let mut wire = server.wire();
+    let info = wire.run("INFO server").text();
+    assert!(info.contains("x\\r\\nforged:1"), "{info}");
+    expect_no_forged_line("INFO", &info);
+    let set = ["CONFIG", "SET", "sentinel-master-name", &forgery(&BREAKS)];
+    assert_eq!((wire.call(&set), wire.run("CONFIG REWRITE")), (ok(), ok()));
+    let written = std::fs::read_to_string(&file).unwrap();
+    assert!(written.contains("forged"));
+    expect_no_forged_line("the config file", &written);
+}
+
+#[test]
+fn not_in_error_or_status_replies() {
+    let server = Server::start(1, &[]);
+    let (mut wire, text) = (server.wire(), "x\r\n+forged\r\n");
+    for request in [
+        &[text][..],
+        &["CLIENT", text],
+        &["CONFIG", "SET", text, "1"],
+        &["ACL", "SETUSER", "u", text],
+        &["XREADGROUP", "GROUP", text, "c", "STREAMS", text, ">"],
+        &["EVAL", "return {ok=ARGV[1]}", "0", text],
+        &["EVAL", "error(ARGV[1])", "0", text],
+    ] {
+        let reply = wire.call(request).text();
+        assert!(
+            reply.contains("forged") && !reply.contains(['\r', '\n']),
+            "{reply:?}"
+        );
+        assert_eq!(wire.run("ECHO next"), bulk("next"), "{request:?}");
+    }
+}
+
+#[test]
+fn not_in_lists_of_clients_or_users() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    for text in ["x forged=1", "x\nforged", "x\u{2028}forged"] {
+        assert!(wire.call(&["CLIENT", "SETNAME", text]).is_error("ERR"));
+        assert!(
+            wire.call(&["CLIENT", "SETINFO", "LIB-NAME", text])
+                .is_error("ERR")
+        );
+    }
+    for rule in [
+        "~x\nforged",
+        "&x forged",
+        "+select|0\nforged",
+        "+select|0 +@all",
+    ] {
+        assert!(
+            wire.call(&["ACL", "SETUSER", "u", rule]).is_error("ERR"),
+            "{rule:?}"
+        );
+    }
+    let name = forgery(&["\x1c", "\u{2028}", "\u{a0}"]);
+    assert_eq!(wire.call(&["ACL", "SETUSER", &name, "on", "nopass"]), ok());
+    let mut other = server.wire();
+    assert_eq!(other.call(&["AUTH", &name, "any"]), ok());
+    assert!(other.run("GET k").is_error("NOPERM"));
+    let log = wire.run("ACL LOG");
+    let fields = log.elements()[0].elements();
+    let at = fields
+        .iter()
+        .position(|one| *one == bulk("client-info"))
+        .unwrap();
+    for text in [wire.run("CLIENT LIST").text(), fields[at + 1].text()] {
+        assert!(text.contains("forged"));
+        expect_no_forged_line("a client's line", &text);
+        assert!(
+            text.split_whitespace().all(|field| field.contains('=')),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn not_in_events_headers_or_json_lines() {
+    let (server, client) = http::start(&["--change-feed-size", "1mb"]);
+    let (mut wire, text) = (server.wire(), "x\r\n\r\ndata: forged\n\n\"}");
+    let mut streams = ["GET /v1/subscribe?pattern=x*", "GET /v1/changes"].map(|line| {
+        let mut stream = client.send(line, b"");
+        assert_eq!(Answer::head(&mut stream).unwrap().status, 200);
+        stream
+    });
+    wire.call(&["PUBLISH", text, text]);
+    assert_eq!(wire.call(&["SET", text, text]), ok());
+    for stream in &mut streams {
+        let mut lines = stream.lines().map(Result::unwrap);
+        let line = lines.find(|line| line.starts_with("data: ")).unwrap();
+        let data: serde_json::Value = serde_json::from_str(&line[6..]).unwrap();
+        assert!(
+            data["message"] == text || data["changes"][0]["key"] == text,
+            "{data}"
+        );
+    }
+
+    let script = [
+        "EVAL",
+        "return {err=ARGV[1]}",
+        "0",
+        "MOVED 1 x\r\nforged: 1",
+    ];
+    let answer = client.command("", &serde_json::to_string(&script).unwrap());
+    assert_eq!(
+        (answer.header("quorate-leader"), answer.header("forged")),
+        ("x", "")
+    );
+
+    let file = server.directory().join("keys.jsonl");
+    let from = format!("127.0.0.1:{}", server.port());
+    let mut export = Command::new(program());
+    export
+        .args(["export", "--from", &from, "--format", "jsonl"])
+        .arg(&file);
+    assert!(export.output().unwrap().status.success());
+    let exported = std::fs::read_to_string(file).unwrap();
+    assert_eq!(exported.lines().count(), 1);
+    let entry: serde_json::Value = serde_json::from_str(&exported).unwrap();
+    assert!(entry["key"] == text && entry["value"] == text, "{entry}");
+}
