@@ -38,7 +38,8 @@ pub struct Head {
     /// Memory was full when the command was taken: what it calls may take no more.
     pub is_memory_full: bool,
     has_user: bool,
-    count: u32,
+    /// Arguments, the name left out.
+    pub count: u32,
 }
 
 /// Appends a command. `args` begins with its name, which is not written. O(bytes).
@@ -142,7 +143,7 @@ pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
 /// them. Argument 0, the name, is empty. `None` when the bytes contradict themselves.
 #[inline]
 pub fn args<'a>(bytes: &'a [u8], head: Head, spans: &'a mut Vec<Span>) -> Option<Args<'a>> {
-    spans.clear();
+    Span::recycle(spans);
     spans.push(Span { start: 0, end: 0 });
     let mut bytes = bytes.get(..head.length)?;
     if head.has_user {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::command::{Spec, by_id, resolve, split_with};
 use crate::config::{Consistency, Durability};
-use crate::limits::{ARGS_MAX, BULK_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{BULK_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::resp::{Args, Span};
 
 use super::error::Error;
@@ -62,7 +62,7 @@ impl Request {
     /// Copies the arguments of a command, its name first.
     ///
     /// # Errors
-    /// None, too many or too large ones, as a server would say.
+    /// None, or too large ones, as a server would say.
     pub fn new<I>(args: I) -> Result<Request, Error>
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -71,11 +71,10 @@ impl Request {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for arg in args {
             let arg = arg.as_ref();
-            if arg.len() > BULK_BYTES_MAX || bytes.len() + arg.len() > REQUEST_BYTES_MAX {
+            // The log adds a length to each argument.
+            let logged_bytes = bytes.len() + arg.len() + 4 * spans.len();
+            if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
                 return refused("an argument, or all of them together, are too large");
-            }
-            if spans.len() == ARGS_MAX {
-                return refused("too many arguments");
             }
             let start = bytes.len() as u32;
             bytes.extend_from_slice(arg);

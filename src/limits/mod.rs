@@ -31,8 +31,12 @@ pub const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// little enough for one log entry, much enough that nobody waits for each.
 pub const RDB_PART_BYTES: usize = 1024 * 1024;
 
-/// Largest count in one request's array, as Redis (`1024 * 1024`).
-pub const ARGS_MAX: usize = 1024 * 1024;
+/// Largest count in one request's array, as Redis 7. The query buffer limit is reached long before.
+pub const ARGS_MAX: usize = i32::MAX as usize;
+
+/// The same at cluster version 1, whose nodes decode no more. Also what a reused list of arguments keeps
+/// allocated.
+pub const ARGS_MAX_VERSION_1: usize = 1024 * 1024;
 
 /// Largest request in bytes, all its arguments together: spans and lengths are 32 bits wide, with
 /// room for what a mutation adds to each argument.

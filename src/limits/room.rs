@@ -18,3 +18,7 @@ pub const VICTIMS_KEPT_MS: u64 = 100;
 
 /// When the leader's shards look again, after none has found a key that may go, in ms.
 pub const VICTIMS_AGAIN_MS: u64 = 10;
+
+/// After a cluster member's `maxmemory` is raised, how long its writes wait for the other members' limits and the
+/// leader's verdict before they get `-OOM`, in ms: a few ticks and commits.
+pub const RAISED_LIMIT_WAIT_MS: u64 = 2000;

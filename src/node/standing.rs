@@ -42,6 +42,8 @@ pub struct Troubles {
     pub voters_missing: bool,
     /// Nothing may be written that needs room.
     pub is_memory_full: bool,
+    /// The smallest `maxmemory` of all voters; 0: none has one.
+    pub memory_limit_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

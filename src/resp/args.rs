@@ -1,5 +1,7 @@
 //! A request's arguments as slices of one buffer.
 
+use crate::limits::ARGS_MAX_VERSION_1;
+
 /// Start and end of one argument in its buffer, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
@@ -14,6 +16,15 @@ impl Span {
         Span {
             start: self.start + bytes,
             end: self.end + bytes,
+        }
+    }
+
+    /// Empties a reused list, and frees it if a huge request made it grow.
+    #[inline]
+    pub fn recycle(spans: &mut Vec<Span>) {
+        spans.clear();
+        if spans.capacity() > ARGS_MAX_VERSION_1 {
+            *spans = Vec::new();
         }
     }
 }

@@ -130,7 +130,7 @@ impl Decoder {
         let count = small_number(line)
             .filter(|count| *count <= ARGS_MAX as i64)
             .ok_or_else(|| ProtocolError("invalid multibulk length".into()))?;
-        self.spans.clear();
+        Span::recycle(&mut self.spans);
         self.missing = count.max(0) as usize;
         self.at = next;
         self.begun = true;

@@ -46,7 +46,7 @@ fn malformed_input_has_redis_texts() {
     let long = vec![b'a'; INLINE_BYTES_MAX + 2];
     for (input, text) in [
         (&b"*x\r\n"[..], "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*2147483648\r\n", "invalid multibulk length"),
         (b"*1\r\n!3\r\n", "expected '$', got '!'"),
         (b"*1\r\n$-5\r\n", "invalid bulk length"),
         (b"*1\r\n$536870913\r\n", "invalid bulk length"),

@@ -5,6 +5,7 @@
 //! expiry, `FLUSHALL`, a checkpoint that ends.
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam::channel::{Sender, bounded};
 
@@ -15,11 +16,17 @@ const WAITING_MAX: usize = 1024;
 /// How much the thread stands back behind the cores, as of nice(1).
 const NICENESS: i32 = 10;
 
+/// Pieces that were handed over and are not freed yet.
+static PENDING: AtomicUsize = AtomicUsize::new(0);
+
 static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
     let (sender, receiver) = bounded::<Box<dyn Send>>(WAITING_MAX);
     let free = move || {
         stand_back();
-        receiver.into_iter().for_each(drop);
+        for garbage in receiver {
+            drop(garbage);
+            PENDING.fetch_sub(1, Ordering::Release);
+        }
     };
     let thread = std::thread::Builder::new().name("discard".into());
     thread.spawn(free).is_ok().then_some(sender)
@@ -29,9 +36,17 @@ static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
 #[cold]
 pub fn discard(garbage: impl Send + 'static) {
     if let Some(sender) = &*SENDER {
+        PENDING.fetch_add(1, Ordering::Relaxed);
         // What is refused comes back in the error, and is dropped with it.
-        let _ = sender.try_send(Box::new(garbage));
+        if sender.try_send(Box::new(garbage)).is_err() {
+            PENDING.fetch_sub(1, Ordering::Release);
+        }
     }
+}
+
+/// Whether memory is still being freed. Never in a simulation, which must not depend on a real thread.
+pub fn is_discarding() -> bool {
+    !cfg!(feature = "sim") && PENDING.load(Ordering::Acquire) > 0
 }
 
 /// Has this thread leave the CPU of the core that started it, and let the cores go first.

@@ -51,7 +51,7 @@ pub mod timer;
 pub use allocator::{Counted, Upkeep};
 pub use cross::{Crossing, cross_thread};
 pub use descriptors::descriptors_max;
-pub use discard::{discard, stand_back};
+pub use discard::{discard, is_discarding, stand_back};
 pub use executor::{Placement, Settings, counted, sleep, spawn, yield_now};
 pub use moment::Moment;
 pub use park::{Doorbell, Parker};

@@ -141,7 +141,7 @@ impl Requests {
         wire: &mut Wire,
     ) -> Result<bool, ProtocolError> {
         wire.ahead.clear();
-        wire.spans.clear();
+        Span::recycle(&mut wire.spans);
         wire.inline.clear();
         let mut own = self.decoder.take();
         let mut at = 0;

@@ -227,7 +227,7 @@ fn malformed_input_gets_redis_error_and_a_close() {
     let long_length = [b"*1\r\n$".to_vec(), vec![b'1'; 70 * 1024]].concat();
     let cases: [(&[u8], &str); 14] = [
         (b"*abc\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*2147483648\r\n", "invalid multibulk length"),
         (b"*99999999999999999999\r\n", "invalid multibulk length"),
         (b"*1\r\n:5\r\n", "expected '$', got ':'"),
         (b"*2\r\n$4\r\nECHO\r\n*1\r\n", "expected '$', got '*'"),

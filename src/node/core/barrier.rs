@@ -6,7 +6,9 @@
 use crate::catalog::{Catalog, Phase, version};
 use crate::clock;
 use crate::config::{Config, FollowerMode};
-use crate::node::standing::NodeStanding;
+use crate::rt::memory;
+
+use super::oom::OomGuard;
 
 /// What requests are looked at for before they are taken.
 #[derive(Debug)]
@@ -16,8 +18,7 @@ pub struct Barrier {
     /// This node has no data for anybody.
     is_witness: bool,
     pause: Option<Pause>,
-    /// What needs room is refused.
-    is_memory_full: bool,
+    pub oom: OomGuard,
     /// There are commands that the cluster does not speak yet.
     awaits_rise: bool,
     /// Another server is followed: nothing is written here.
@@ -42,7 +43,7 @@ impl Barrier {
             redirects: false,
             is_witness: config.is_witness(),
             pause: None,
-            is_memory_full: false,
+            oom: OomGuard::default(),
             awaits_rise: false,
             follows: None,
             http_told_ms: 0,
@@ -51,19 +52,16 @@ impl Barrier {
         barrier
     }
 
-    /// Follows `follower-mode`.
+    /// Follows `follower-mode` and `maxmemory`.
     pub fn configure(&mut self, config: &Config) {
         self.redirects = config.follower_mode() == FollowerMode::Redirect;
-    }
-
-    /// The node stands so.
-    pub fn follow_standing(&mut self, stand: &NodeStanding) {
-        self.is_memory_full = stand.troubles.is_memory_full;
+        self.oom
+            .set_own_limit(config.memory_bytes_max(memory::there_is()));
     }
 
     /// The catalog is this.
     pub fn follow(&mut self, catalog: &Catalog) {
-        self.awaits_rise = catalog.version() < version::spoken();
+        self.awaits_rise = catalog.version() < version::spoken().max(version::NEWEST);
         let source = catalog.source().filter(|source| source.is_followed());
         self.follows = source.map(|source| source.reached.phase);
     }
@@ -77,12 +75,7 @@ impl Barrier {
     #[inline]
     pub fn is_open(&self) -> bool {
         let is_held = self.pause.is_some() || self.is_witness || self.follows.is_some();
-        !self.redirects && !is_held && !self.awaits_rise && !self.is_memory_full
-    }
-
-    /// Whether what needs room is refused.
-    pub fn is_memory_full(&self) -> bool {
-        self.is_memory_full
+        !self.redirects && !is_held && !self.awaits_rise && !self.oom.is_flagged()
     }
 
     /// Whether a follower answers where the leader is.

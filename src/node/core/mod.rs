@@ -10,6 +10,7 @@ pub mod guesses;
 pub mod message;
 pub mod monitors;
 mod notices;
+pub mod oom;
 pub mod outbox;
 pub mod presence;
 pub mod questions;

@@ -223,6 +223,7 @@ impl Raft {
         let troubles = Troubles {
             voters_missing,
             is_memory_full,
+            memory_limit_bytes: self.memory.limit().0,
         };
         stand.follow(standing, fresh_ms, troubles, |leader| {
             let address = self.group.address_of(leader)?;

@@ -7,13 +7,14 @@
 //! - What the user of a connection may not do is refused (`permit.rs`).
 //! - A request that a pause holds back stays in its connection's input, within the bounds of that,
 //!   and comes again when the pause ends. A transaction that has begun comes to its end.
-//! - Where memory is full, what needs room is refused.
+//! - Where memory is full, what needs room is refused, or waits while memory is being freed.
 //! - A command that the cluster does not speak yet is refused: no older node may meet it in the log.
 //! - A follower that does not forward names the leader; so does a witness, for all that needs data.
 
-use crate::catalog::Phase;
-use crate::command::{Flags, Keys, READ_ONLY, Route, Spec, may_write};
+use crate::catalog::{Phase, version};
+use crate::command::{FOLLOW, Flags, Group, Keys, READ_ONLY, Route, Spec, may_write, mutation};
 use crate::error::Unavailable;
+use crate::limits::ARGS_MAX_VERSION_1;
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::resp::{Args, Error};
@@ -69,6 +70,9 @@ impl Engine {
             client.is_postponed = true;
             return Err(Flow::Wait);
         }
+        if let Some(error) = self.too_many_arguments(spec, args) {
+            return Err(self.refuse(client, error));
+        }
         // It waits for no leader, and has its own account of the memory.
         if self.eventual.has(client.session.db) && is_eventual(spec) {
             return Ok(spec);
@@ -76,8 +80,11 @@ impl Engine {
         if let Some(error) = self.refused_by_source(spec) {
             return Err(self.refuse(client, error));
         }
+        if self.awaits_memory(client, spec) {
+            return Err(Flow::Wait);
+        }
         // What a script calls is looked at when it runs.
-        if spec.flags.has(Flags::DENYOOM) && self.barrier.is_memory_full() {
+        if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
         let refused = self.without_data(spec, args);
@@ -86,6 +93,51 @@ impl Engine {
             Some(error) => Err(self.refuse(client, error)),
             None => Ok(spec),
         }
+    }
+
+    /// Whether a write that needs memory is refused.
+    #[inline]
+    pub(super) fn is_memory_full(&self) -> bool {
+        self.barrier.oom.is_full(&self.memory)
+    }
+
+    /// Whether a request that may need memory waits, because an earlier command may be about to free some.
+    fn awaits_memory(&mut self, client: &Client, spec: &Spec) -> bool {
+        let may_grow = match &client.session.transaction {
+            _ if client.session.is_executing() => false,
+            Some(_) if spec.name == "exec" => true,
+            _ => {
+                spec.flags.has(Flags::DENYOOM) || (spec.group == Group::Scripting && spec.writes())
+            }
+        };
+        // Asked before the usage: freeing may end between the two.
+        let is_settling = may_grow && self.barrier.oom.is_settling();
+        if !may_grow || !self.is_memory_full() {
+            return false;
+        }
+        if is_settling {
+            self.barrier.oom.waited_ms = self.now_ms;
+        }
+        is_settling || client.has_ordered()
+    }
+
+    /// Refuses a command with more arguments than the nodes of version 1 can decode, while there may be one.
+    fn too_many_arguments(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+        if self.catalog.version() >= version::SECOND {
+            return None;
+        }
+        let mut count = args.len();
+        if spec.id == FOLLOW {
+            // Its arguments are whole commands.
+            let commands = args.iter_from(1).filter_map(mutation::head);
+            count = commands.map(|head| head.count as usize + 1).max()?;
+        }
+        (count > ARGS_MAX_VERSION_1).then(|| {
+            Error::new(format!(
+                "ERR a request takes at most {ARGS_MAX_VERSION_1} arguments until every node of the \
+                 cluster is upgraded"
+            ))
+        })
     }
 
     /// What is not for clients while the cluster follows another server: writes, and reads while that one's

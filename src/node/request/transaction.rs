@@ -182,7 +182,7 @@ impl Engine {
             client.refuse(Error::fixed(text));
             return Flow::Continue;
         }
-        if transaction.grows && self.barrier.is_memory_full() {
+        if transaction.grows && self.is_memory_full() {
             client.session.unwatch();
             let text = format!(
                 "EXECABORT Transaction discarded because of: {}",

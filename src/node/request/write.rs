@@ -61,7 +61,7 @@ impl Engine {
             protocol: client.session.protocol,
         };
         let db = client.session.db;
-        let is_memory_full = self.barrier.is_memory_full();
+        let is_memory_full = self.is_memory_full();
         self.writes
             .push(caller, level >= Durability::High, |commands| {
                 let start = commands.len();

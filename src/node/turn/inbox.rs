@@ -179,7 +179,7 @@ impl Engine {
             Message::Open => self.startup.serve(),
             Message::Standing(stand) => {
                 self.stand = stand;
-                self.barrier.follow_standing(&self.stand);
+                self.barrier.oom.follow(&self.stand, &self.memory);
                 self.out.pubsub.set_peers(self.stand.has_peers());
             }
             Message::Catalog(catalog) => self.take_catalog(catalog),

@@ -114,7 +114,7 @@ impl Engine {
             return;
         }
         raft.fresh_told_ms.set(fresh_ms);
-        self.barrier.follow_standing(&self.stand);
+        self.barrier.oom.follow(&self.stand, &self.memory);
         self.out.pubsub.set_peers(self.stand.has_peers());
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             let message = Message::Standing(self.stand.clone());
@@ -158,9 +158,13 @@ impl Engine {
         let raft = self.raft.as_ref();
         let gathers = raft.and_then(|raft| raft.sequencer.collects_for());
         let pause = self.barrier.pause_ms_left().map(Duration::from_millis);
+        // Nothing wakes the core when memory has been freed.
+        let freeing =
+            (self.barrier.oom.waited_ms == self.now_ms).then_some(Duration::from_millis(1));
         let sooner = gathers
             .into_iter()
             .chain(pause)
+            .chain(freeing)
             .chain(self.eventual_ms_left().map(Duration::from_millis))
             .chain(self.waits_for())
             .min();

@@ -1,0 +1,86 @@
+//! Decides whether a write gets `-OOM`.
+//!
+//! The leader says when memory is full, and its verdict reaches a core late: after a message from the Raft core, on
+//! a follower after a commit. A client that has just freed memory or raised the limit must not be refused for that
+//! delay, so each core checks the verdict against this node's present usage.
+//!
+//! Invariants
+//! - While the verdict is "full", a write is admitted only if this node is below the limit and has more headroom
+//!   than when the verdict came. The leader, whose overhead may be larger, then gets no more than was freed.
+//! - A write waits only for freeing that is under way, or for a bounded time after the limit was raised.
+
+use crate::clock;
+use crate::limits::RAISED_LIMIT_WAIT_MS;
+use crate::node::order::memory_usage::MemoryUsage;
+use crate::node::standing::NodeStanding;
+use crate::rt;
+
+/// Headroom that a follower gains or loses without any change of data: buffers come and go.
+const NOISE_BYTES: i64 = 256 * 1024;
+
+/// One core's view of `maxmemory`.
+#[derive(Debug, Default)]
+pub struct OomGuard {
+    /// The leader's verdict.
+    is_flagged: bool,
+    /// The limit that counts; 0: none.
+    limit_bytes: u64,
+    /// The headroom at or below which the verdict still holds.
+    full_headroom_bytes: i64,
+    /// This node's `maxmemory`; 0: none.
+    own_limit_bytes: u64,
+    has_peers: bool,
+    /// Until when, on the steady clock, a raised limit may be on its way.
+    raised_until_ms: u64,
+    /// The turn in which a request last waited here, Unix ms.
+    pub waited_ms: u64,
+}
+
+impl OomGuard {
+    /// Follows this node's `maxmemory`.
+    pub fn set_own_limit(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.own_limit_bytes, bytes);
+        let is_raised = before != 0 && (bytes == 0 || bytes > before);
+        if is_raised && self.is_flagged && self.has_peers {
+            self.raised_until_ms = clock::steady_ms() + RAISED_LIMIT_WAIT_MS;
+        }
+    }
+
+    /// Follows the leader's verdict and the limit.
+    pub fn follow(&mut self, stand: &NodeStanding, usage: &MemoryUsage) {
+        let was_flagged = std::mem::replace(&mut self.is_flagged, stand.troubles.is_memory_full);
+        self.limit_bytes = stand.troubles.memory_limit_bytes;
+        self.has_peers = stand.has_peers();
+        if !self.is_flagged {
+            self.raised_until_ms = 0;
+        } else if stand.standing.leads() || self.limit_bytes == 0 {
+            self.full_headroom_bytes = 0;
+        } else if !was_flagged {
+            self.full_headroom_bytes = (self.headroom_bytes(usage) + NOISE_BYTES).max(0);
+        }
+    }
+
+    /// Whether the leader's last verdict was "full".
+    #[inline]
+    pub fn is_flagged(&self) -> bool {
+        self.is_flagged
+    }
+
+    /// Whether a write that needs memory is refused.
+    #[inline]
+    pub fn is_full(&self, usage: &MemoryUsage) -> bool {
+        self.is_flagged && self.headroom_bytes(usage) <= self.full_headroom_bytes
+    }
+
+    /// Whether memory may be available soon without any further command.
+    pub fn is_settling(&self) -> bool {
+        rt::is_discarding() || clock::steady_ms() < self.raised_until_ms
+    }
+
+    fn headroom_bytes(&self, usage: &MemoryUsage) -> i64 {
+        match self.limit_bytes {
+            0 => i64::MAX,
+            limit => limit.min(i64::MAX as u64 / 2) as i64 - usage.bytes() as i64,
+        }
+    }
+}

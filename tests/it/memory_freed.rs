@@ -1,0 +1,89 @@
+//! The first write after memory was freed, or its limit raised, is not refused.
+
+use crate::kit::{Cluster, Connection, PATIENCE, Value, eventually, field, integer, ok, on_each};
+
+/// Makes 24 MB of data, as 6,000 keys or as one hash: enough elements to be freed on another thread.
+fn fill(connection: &mut Connection, is_hash: bool) {
+    let value = "v".repeat(4000);
+    let command = if is_hash { "HSET big" } else { "SET" };
+    for batch in 0..12 {
+        let lines = (0..500).map(|number| format!("{command} {batch}:{number} {value}"));
+        let replies = connection.pipeline(&lines.collect::<Vec<_>>()).unwrap();
+        assert!(!replies.iter().any(|reply| matches!(reply, Value::Error(_))));
+    }
+}
+
+/// Sets the limit below the size of the data, and waits until it refuses writes.
+fn exhaust(connection: &mut Connection) {
+    let info = connection.ask("INFO memory").text();
+    let data: u64 = field(&info, "used_memory_dataset")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(data > 20_000_000);
+    let limit = data - 2_000_000;
+    assert_eq!(
+        connection.ask(&format!("CONFIG SET maxmemory {limit}")),
+        ok()
+    );
+    eventually("memory is full", || {
+        connection.ask("SET a 1").is_error("OOM")
+    });
+}
+
+fn check(connection: &mut Connection, release: &str, write: &[&str], expected: Value) {
+    fill(connection, release.ends_with("big"));
+    exhaust(connection);
+    // Too little is freed.
+    let replies = connection.pipeline(&["DEL 0:0", "SET a 1"]).unwrap();
+    assert!(replies[1].is_error("OOM"), "{replies:?}");
+    let replies = connection.pipeline(&[&[release], write].concat()).unwrap();
+    assert_eq!(
+        replies.last(),
+        Some(&expected),
+        "after {release}: {replies:?}"
+    );
+    assert_eq!(connection.ask("CONFIG SET maxmemory 0"), ok());
+    assert_eq!(connection.ask("SET a 1"), ok());
+    assert_eq!(connection.ask("FLUSHALL"), ok());
+}
+
+#[test]
+fn on_a_single_node() {
+    on_each(|server| {
+        let connection = &mut Connection::open(server.port(), PATIENCE).unwrap();
+        check(connection, "FLUSHALL SYNC", &["SET a 1"], ok());
+        let script = "EVAL return(redis.call('incr','n')) 0";
+        check(connection, "FLUSHDB", &[script], integer(1));
+        let replies = Value::Array(vec![ok()]);
+        check(
+            connection,
+            "DEL big",
+            &["MULTI", "SET a 1", "EXEC"],
+            replies,
+        );
+    });
+}
+
+#[test]
+fn through_a_follower() {
+    let cluster = Cluster::of_three(&["--cluster-election-ms", "2000", "--durability", "low"]);
+    let connection = &mut cluster.connect(cluster.follower());
+    check(connection, "FLUSHALL", &["SET a 1"], ok());
+    check(connection, "DEL big", &["SET a 1"], ok());
+
+    let set_all = |limit: &str| {
+        for node in 0..3 {
+            let reply = cluster
+                .connect(node)
+                .call(&["CONFIG", "SET", "maxmemory", limit]);
+            assert_eq!(reply.unwrap(), ok());
+        }
+    };
+    set_all("1");
+    eventually("memory is full", || {
+        connection.ask("SET a 1").is_error("OOM")
+    });
+    set_all("1gb");
+    assert_eq!(connection.ask("SET a 1"), ok());
+}
