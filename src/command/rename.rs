@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
+use super::missing::missing;
 use super::spec::Spec;
 use super::table::SENDABLE;
-use super::user_names::is_missing;
 
 /// The names that clients say, in lower case.
 pub(super) type Names = HashMap<String, &'static Spec>;
@@ -50,9 +50,9 @@ fn rename_in(names: &mut Names, old: &str, new: &str) -> Result<(), String> {
     }
     let Some(spec) = names.remove(&old) else {
         // Hardened files disable commands that do not exist here, such as MIGRATE.
-        return match is_missing(&old) {
-            true => Ok(()),
-            false => Err("No such command in rename-command".into()),
+        return match missing(old.as_bytes()) {
+            Some(_) => Ok(()),
+            None => Err("No such command in rename-command".into()),
         };
     };
     if !new.is_empty() {

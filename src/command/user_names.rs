@@ -61,39 +61,25 @@ pub(super) fn of_category(name: &str) -> Option<impl Iterator<Item = &'static Sp
 }
 
 /// Categories of Redis 8.8, Valkey 9.1 and their bundled modules that have no command here.
-const OTHER_CATEGORIES: &str = "array bloom cms cuckoo json search tdigest timeseries topk";
-
-/// What stands before the dot in the commands of those modules.
-const MODULE_PREFIXES: &str = "_ft bf cf cms ft json search tdigest timeseries topk ts";
-
-/// Commands that those servers added after Redis 7.2. One that is in the table is found there first.
-const LATER_COMMANDS: &str = "\
-    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset \
-    arnext arop arring arscan arseek arset client|capa client|import-source \
-    cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots \
-    cluster|migration cluster|slot-stats cluster|syncslots clusterscan commandlog delex digest hotkeys \
-    increx msetex script|show sflush trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
-    vrandmember vrange vrem vsetattr vsim xcfgset xidmprecord xnack";
+const OTHER_CATEGORIES: [&str; 9] = [
+    "array",
+    "bloom",
+    "cms",
+    "cuckoo",
+    "json",
+    "search",
+    "tdigest",
+    "timeseries",
+    "topk",
+];
 
 /// A rule about a command that cannot run here neither allows nor denies anything.
 const NOTHING: Named = Named::Commands(CommandSet::NONE);
 
-fn is_listed(list: &str, name: &str) -> bool {
-    list.split(' ').any(|listed| listed == name)
-}
-
-/// Whether Redis or Valkey has a command of this name, in lower case, given that the table has none.
-pub(super) fn is_missing(name: &str) -> bool {
-    let prefix = name.split_once('.').map(|(prefix, _)| prefix);
-    missing(name.as_bytes()).is_some()
-        || is_listed(LATER_COMMANDS, name)
-        || prefix.is_some_and(|prefix| is_listed(MODULE_PREFIXES, prefix))
-}
-
 fn names(name: &str) -> Result<Named, Mistake> {
     if let Some(category) = name.strip_prefix('@') {
         let Some(found) = of_category(category) else {
-            let nothing = is_listed(OTHER_CATEGORIES, category).then_some(NOTHING);
+            let nothing = OTHER_CATEGORIES.contains(&category).then_some(NOTHING);
             return nothing.ok_or(Mistake::UnknownName);
         };
         // Where a container belongs to it, so do its parts, as in Redis.
@@ -104,6 +90,7 @@ fn names(name: &str) -> Result<Named, Mistake> {
         return Ok(Named::Commands(*commands));
     }
     // Redis' files name what is not here yet.
+    let is_missing = |name: &str| missing(name.as_bytes()).is_some();
     let Some((command, argument)) = name.rsplit_once('|') else {
         let nothing = is_missing(name).then_some(NOTHING);
         return nothing.ok_or(Mistake::UnknownName);
