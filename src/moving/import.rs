@@ -23,7 +23,8 @@ use crate::value::{EncodingLimits, Value};
 use super::arguments::Arguments;
 use super::pieces::{Piece, each_piece, files};
 use super::pipeline::Pipeline;
-use super::postponed::{POSTPONED_MS, expire, postponed};
+use super::postponed::{expire, postpone, postponed};
+use super::postponed_fields::{postpone_value, postponed_dump};
 use super::progress::Progress;
 
 const USAGE: &str = "\
@@ -388,7 +389,7 @@ impl Import {
         }
         let mut expires_at_ms = entry.expires_at_ms;
         if expires_at_ms != 0 && self.postpones {
-            expires_at_ms = expires_at_ms.saturating_add(POSTPONED_MS);
+            expires_at_ms = postpone(expires_at_ms as i64, 1) as u64;
         }
         if !entry.continues {
             self.has_expired = expires_at_ms != 0 && expires_at_ms <= clock::now_ms();
@@ -402,7 +403,10 @@ impl Import {
         let at_ms = digits.format(expires_at_ms).as_bytes();
         if entry.continues {
             let value = read_value(entry.content, dialect, &self.limits);
-            let value = value.ok_or_else(|| damaged(entry.key))?;
+            let mut value = value.ok_or_else(|| damaged(entry.key))?;
+            if self.postpones {
+                postpone_value(&mut value);
+            }
             append(entry.key, &value, &mut |words| self.pipeline.push(words))?;
             return match expires_at_ms != 0 && !entry.is_cut {
                 true => self.pipeline.push(&[b"PEXPIREAT", entry.key, at_ms]),
@@ -429,7 +433,11 @@ impl Import {
         self.payload.clear();
         self.payload.extend_from_slice(entry.content);
         seal(&mut self.payload, version_for(entry.content, dialect));
-        let payload = &self.payload[..];
+        let postponed = self
+            .postpones
+            .then(|| postponed_dump(entry.content, dialect));
+        let postponed = postponed.flatten();
+        let payload = postponed.as_deref().unwrap_or(&self.payload);
         let command = [b"RESTORE", entry.key, at_ms, payload, b"REPLACE", b"ABSTTL"];
         self.pipeline.push(&command)
     }

@@ -27,6 +27,7 @@ mod json;
 mod pieces;
 mod pipeline;
 mod postponed;
+mod postponed_fields;
 mod progress;
 mod verify;
 

@@ -4,6 +4,7 @@ mod backups;
 mod data;
 mod files;
 mod hostile;
+mod later_sources;
 mod live;
 mod replicas;
 mod scripted;
