@@ -19,6 +19,7 @@ mod cluster_levels;
 mod config_files;
 mod connections;
 mod crash;
+mod differences;
 mod embedded;
 mod eventual;
 mod every_command;

@@ -1,0 +1,420 @@
+//! The differences from Redis that the manual lists, unless the tests of their subject show them. Where a
+//! `redis-server` can show its side, it does.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+
+use crate::kit::{
+    Certificates, Cluster, PATIENCE, Redis, Server, Value, Wire, bulk, eventually, free_port,
+    integer, ok, shown,
+};
+
+/// Runs the requests here and on Redis: a request, our reply, and theirs.
+fn expect_both(exchanges: &[(&str, &str, &str)]) {
+    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    let (mut ours, mut theirs) = (server.wire(), Wire::connect(redis.port()));
+    for (request, our_reply, their_reply) in exchanges {
+        for (wire, expected) in [(&mut ours, our_reply), (&mut theirs, their_reply)] {
+            let reply = shown(&wire.run(request));
+            assert!(reply.starts_with(expected), "{request}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn it_announces_redis_7_4_and_its_own_name() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    assert!(shown(&wire.run("HELLO")).starts_with("[server redis version 7.4.0 "));
+    assert_eq!(wire.info("redis_version"), "7.4.0");
+    assert_eq!(wire.info("server_name"), "quorate");
+    assert_eq!(wire.info("quorate_version"), env!("CARGO_PKG_VERSION"));
+    assert!(wire.run("INFO prometheus").text().contains("# TYPE "));
+}
+
+#[test]
+fn missing_commands_say_that_they_are_not_supported() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    for request in [
+        "MODULE LOAD x",
+        "FAILOVER",
+        "CLUSTER FORGET x",
+        "CLUSTER ADDSLOTS 1",
+        "CLUSTER SETSLOT 1 STABLE",
+        "MIGRATE",
+        "JSON.SET k $ 1",
+        "FT.SEARCH index word",
+        "VCARD k",
+        "ARGET k 0",
+        "TS.GET k",
+        "BF.ADD k v",
+    ] {
+        let reply = wire.run(request).text();
+        assert!(reply.contains("is not supported by quorate"), "{reply}");
+    }
+}
+
+#[test]
+fn writes_wait_for_the_disk_by_default() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("empty.conf");
+    std::fs::write(&file, "").unwrap();
+    let server = Server::start_from(&file, 1);
+    server.wire().expect(&[
+        ("CLIENT DURABILITY", "high"),
+        ("CONFIG GET appendfsync", "[appendfsync always]"),
+    ]);
+}
+
+#[test]
+fn defaults_and_limits_of_settings_differ() {
+    let buffers = "[client-output-buffer-limit normal";
+    expect_both(&[
+        (
+            "CONFIG GET client-output-buffer-limit",
+            &format!("{buffers} 1073741824 0 0"),
+            &format!("{buffers} 0 0 0"),
+        ),
+        (
+            "CONFIG GET maxmemory-clients",
+            "[maxmemory-clients 25%]",
+            "[maxmemory-clients 0]",
+        ),
+        (
+            &format!("CONFIG SET port {}", free_port()),
+            "-ERR CONFIG SET failed",
+            "OK",
+        ),
+        (
+            &format!("CONFIG SET tls-port {}", free_port()),
+            "-ERR CONFIG SET failed",
+            "",
+        ),
+    ]);
+}
+
+#[test]
+fn there_are_always_16_databases() {
+    let server = Server::start(1, &["--databases", "4"]);
+    let mut wire = server.wire();
+    wire.expect(&[
+        ("SELECT 15", "OK"),
+        ("SELECT 16", "-ERR DB index is out of range"),
+    ]);
+    assert!(wire.run("CONFIG SET databases 32").is_error("ERR"));
+}
+
+#[test]
+fn geosearch_finds_places_at_the_edges_of_the_map() {
+    expect_both(&[
+        ("GEOADD g 180 0 east 10 85.05112878 north", ":2", ":2"),
+        (
+            "GEOSEARCH g FROMLONLAT 179.9 0 BYRADIUS 100 km",
+            "[east]",
+            "[]",
+        ),
+        (
+            "GEOSEARCH g FROMLONLAT 10 85 BYRADIUS 100 km",
+            "[north]",
+            "[]",
+        ),
+    ]);
+}
+
+#[test]
+fn object_reports_accesses_only_under_a_policy_that_needs_them() {
+    expect_both(&[
+        ("SET k 1", "OK", "OK"),
+        ("OBJECT REFCOUNT k", ":1", ":"),
+        ("OBJECT IDLETIME k", "-ERR idle time is tracked while", ":"),
+        ("CONFIG SET maxmemory-policy allkeys-lru", "OK", "OK"),
+        ("OBJECT IDLETIME k", ":", ":"),
+        ("OBJECT FREQ k", "-ERR An LFU", "-ERR An LFU"),
+        ("CONFIG SET maxmemory-policy allkeys-lfu", "OK", "OK"),
+        ("OBJECT FREQ k", ":", ":"),
+    ]);
+}
+
+#[test]
+fn object_version_changes_with_the_key() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    let [first, read, written] = ["SET k a", "GET k", "APPEND k b"].map(|request| {
+        wire.run(request);
+        wire.run("OBJECT VERSION k").int()
+    });
+    assert!(first == read && read != written);
+}
+
+#[test]
+fn hlen_leaves_out_expired_fields_before_they_are_removed() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", home.path(), &[]) else {
+        return;
+    };
+    let server = Server::start(1, &[]);
+    for (mut wire, length) in [(server.wire(), ":0"), (Wire::connect(redis.port()), ":1")] {
+        wire.expect(&[
+            ("DEBUG SET-ACTIVE-EXPIRE 0", "OK"),
+            ("HSETEX h PX 50 FIELDS 1 f v", ":1"),
+        ]);
+        eventually("the field is due", || {
+            shown(&wire.run("HTTL h FIELDS 1 f")) == "[:-2]"
+        });
+        wire.expect(&[
+            ("HLEN h", length),
+            ("EXISTS h", ":1"),
+            ("DEBUG SET-ACTIVE-EXPIRE 1", "OK"),
+        ]);
+        eventually("the hash is removed", || wire.run("EXISTS h") == integer(0));
+    }
+}
+
+#[test]
+fn a_scan_starts_again_when_the_number_of_cores_changes() {
+    let mut server = Server::start(2, &[]);
+    let mut wire = server.wire();
+    for key in 0..200 {
+        wire.run(&format!("SET {key} v"));
+    }
+    let mut cursor = wire.run("SCAN 0 COUNT 50").elements()[0].text();
+    assert_ne!(cursor, "0");
+    server.stop(libc::SIGTERM);
+    server.begin_with(5);
+    let (mut wire, mut found) = (server.wire(), 0);
+    while cursor != "0" {
+        let reply = wire.run(&format!("SCAN {cursor}"));
+        cursor = reply.elements()[0].text();
+        found += reply.elements()[1].elements().len();
+    }
+    assert_eq!(found, 200);
+}
+
+#[test]
+fn a_random_draw_has_at_most_4_mebi_members() {
+    let server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    for request in ["SADD s a", "HSET h f v", "ZADD z 1 a"] {
+        wire.run(request);
+    }
+    for command in ["SRANDMEMBER s", "HRANDFIELD h", "ZRANDMEMBER z"] {
+        assert_eq!(wire.run(&format!("{command} -1000")).elements().len(), 1000);
+        assert!(wire.run(&format!("{command} -4194305")).is_error("ERR"));
+    }
+}
+
+#[test]
+fn a_transaction_refuses_what_changes_its_connection() {
+    let refused = "-ERR Command not allowed inside a transaction";
+    for request in [
+        "AUTH default x",
+        "CLIENT REPLY OFF",
+        "CLIENT TRACKING on",
+        "CLIENT CACHING yes",
+    ] {
+        expect_both(&[("MULTI", "OK", "OK"), (request, refused, "QUEUED")]);
+    }
+}
+
+#[test]
+fn a_transaction_runs_server_commands_after_those_on_keys() {
+    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    for (mut wire, sees_key) in [(server.wire(), true), (Wire::connect(redis.port()), false)] {
+        wire.expect(&[
+            ("MULTI", "OK"),
+            ("INFO keyspace", "QUEUED"),
+            ("SET k v", "QUEUED"),
+        ]);
+        assert_eq!(
+            wire.run("EXEC").elements()[0].text().contains("keys=1"),
+            sees_key
+        );
+    }
+}
+
+#[test]
+fn watching_an_absent_key_notices_removals_in_its_slot() {
+    expect_both(&[
+        ("SET {slot}other v", "OK", "OK"),
+        ("WATCH {slot}absent", "OK", "OK"),
+        ("DEL {slot}other", ":1", ":1"),
+        ("MULTI", "OK", "OK"),
+        ("SET k v", "QUEUED", "QUEUED"),
+        ("EXEC", "nil", "[OK]"),
+    ]);
+}
+
+#[test]
+fn one_watch_takes_65536_keys() {
+    let server = Server::start(1, &[]);
+    let watch = |count: usize| server.wire().run(&format!("WATCH {}", "k ".repeat(count)));
+    assert_eq!(watch(65_536), ok());
+    assert!(watch(65_537).is_error("ERR"));
+}
+
+fn file_names(directory: &Path) -> Vec<String> {
+    let paths = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|item| item.unwrap().path());
+    let names = paths.flat_map(|path| match path.is_dir() {
+        true => file_names(&path),
+        false => vec![path.display().to_string()],
+    });
+    names.collect()
+}
+
+#[test]
+fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
+    let mut server = Server::start(1, &[]);
+    let mut wire = server.wire();
+    for command in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
+        let before = wire.info("rdb_saves");
+        wire.run(&format!("SET {command} v"));
+        assert!(!wire.run(command).is_error(""), "{command}");
+        eventually(command, || {
+            wire.info("rdb_saves") != before && wire.info("rdb_bgsave_in_progress") == "0"
+        });
+    }
+    wire.expect(&[("DEBUG RELOAD", "OK"), ("SET unsaved v", "OK")]);
+    wire.send("SHUTDOWN\r\n");
+    server.expect_stop();
+    let names = file_names(server.directory());
+    let is_of_redis = |name: &String| name.ends_with(".rdb") || name.ends_with(".aof");
+    assert!(
+        !names.is_empty() && !names.iter().any(is_of_redis),
+        "{names:?}"
+    );
+    server.begin();
+    let mut wire = server.wire();
+    assert_eq!(wire.run("DBSIZE"), integer(4));
+    assert_ne!(wire.info("rdb_changes_since_last_save"), "0");
+}
+
+#[test]
+fn debug_digest_is_not_that_of_redis() {
+    let (server, redis) = (Server::start(1, &[]), Redis::start());
+    let [ours, theirs] = [server.wire(), Wire::connect(redis.port())].map(|mut wire| {
+        wire.run("SET k v");
+        wire.run("DEBUG DIGEST").text()
+    });
+    assert!(ours.len() == theirs.len() && ours != theirs, "{ours}");
+}
+
+#[test]
+fn restore_refuses_types_that_are_not_supported() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", home.path(), &[]) else {
+        return;
+    };
+    let (server, mut theirs) = (Server::start(1, &[]), Wire::connect(redis.port()));
+    for (key, request) in [
+        ("vectors", "VADD vectors VALUES 2 1 0 a"),
+        ("array", "ARSET array 0 v"),
+    ] {
+        assert_eq!(theirs.run(request), integer(1));
+        let dump = theirs.run(&format!("DUMP {key}"));
+        let reply = server
+            .wire()
+            .call(&[b"RESTORE", key.as_bytes(), b"0", dump.bytes()]);
+        assert!(reply.is_error("ERR"), "{key}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_following_redis_is_not_sent_published_messages() {
+    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    let [mut theirs, mut subscriber] = [(); 2].map(|()| Wire::connect(redis.port()));
+    assert_eq!(
+        theirs.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
+        ok()
+    );
+    eventually("it follows", || theirs.info("master_link_status") == "up");
+    subscriber.run("SUBSCRIBE channel");
+    server
+        .wire()
+        .expect(&[("PUBLISH channel lost", ":0"), ("SET after v", "OK")]);
+    eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
+    assert_eq!(shown(&subscriber.run("PING")), "[pong ]");
+}
+
+#[test]
+fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
+    let mut server = Server::start(2, &["--eventual-databases", "14"]);
+    let (mut logged, mut eventual) = (server.wire(), server.wire());
+    eventual.run("SELECT 14");
+    eventually("it serves", || eventual.run("SET k v") == ok());
+    logged.expect(&[
+        ("MULTI", "OK"),
+        ("FLUSHALL", "QUEUED"),
+        ("EXEC", "[OK]"),
+        ("EVAL return(redis.call('FLUSHALL')) 0", "OK"),
+        ("SET logged v", "OK"),
+        ("SAVE", "OK"),
+    ]);
+    assert_eq!(eventual.run("GET k"), bulk("v"));
+    let from = format!("127.0.0.1:{}", server.port());
+    let mut export = std::process::Command::new(crate::kit::program());
+    let output = export
+        .args(["export", "--from", &from, "-", "--format", "jsonl"])
+        .output();
+    let exported = String::from_utf8(output.unwrap().stdout).unwrap();
+    assert!(
+        exported.contains("\"logged\"") && !exported.contains("\"k\""),
+        "{exported}"
+    );
+    server.stop(libc::SIGTERM);
+    server.begin();
+    let mut eventual = server.wire();
+    eventual.run("SELECT 14");
+    eventually("it serves", || !eventual.run("GET k").is_error("LOADING"));
+    assert_eq!(eventual.run("GET k"), Value::Nil);
+}
+
+#[test]
+fn client_pause_and_debug_act_on_one_node() {
+    let cluster = Cluster::of_three(&[]);
+    let (paused, other) = (cluster.follower(), cluster.leader());
+    let (mut here, mut there) = (cluster.connect(paused), cluster.connect(other));
+    assert_eq!(here.ask("CLIENT PAUSE 1000000 WRITE"), ok());
+    let mut held = cluster.connect(paused);
+    held.send(b"SET k held\r\n").unwrap();
+    eventually("the write waits", || {
+        cluster.info(paused, "clients", "blocked_clients") == "1"
+    });
+    assert_eq!(there.ask("SET k v"), ok());
+    assert_eq!(here.ask("CLIENT UNPAUSE"), ok());
+    assert_eq!(held.reply().unwrap(), ok());
+
+    let ids = || [paused, other].map(|node| cluster.info(node, "replication", "master_replid"));
+    let before = ids();
+    assert_eq!(here.ask("DEBUG CHANGE-REPL-ID"), ok());
+    let after = ids();
+    assert!(after[0] != before[0] && after[1] == before[1]);
+}
+
+#[test]
+fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
+    const ALERT: u8 = 21;
+    let (certificates, tls_port) = (Certificates::new(), free_port());
+    let args = certificates.arguments(tls_port);
+    let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    let address = server
+        .wire()
+        .run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+    assert_eq!(address.elements()[1].text(), server.port().to_string());
+
+    // A ClientHello of TLS 1.1 with one cipher suite, ECDHE-ECDSA-AES128-SHA.
+    let head = [22, 3, 2, 0, 45, 1, 0, 0, 41, 3, 2];
+    let hello = [&head[..], &[7; 32], &[0, 0, 2, 0xc0, 0x09, 1, 0]].concat();
+    let mut stream = TcpStream::connect(("127.0.0.1", tls_port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(&hello).unwrap();
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).unwrap();
+    assert!(
+        answer.first().is_none_or(|kind| *kind == ALERT),
+        "{answer:?}"
+    );
+}
