@@ -340,6 +340,26 @@ fn a_following_redis_is_not_sent_published_messages() {
 }
 
 #[test]
+fn a_following_redis_is_not_sent_values_of_custom_types() {
+    crate::embedded::register();
+    let (home, port, redis) = (tempfile::tempdir().unwrap(), free_port(), Redis::start());
+    let node = quorate::Node::builder()
+        .dir(home.path())
+        .cores(1)
+        .port(port);
+    let node = node.start().unwrap();
+    node.ready().wait().unwrap();
+    let (mut ours, mut theirs) = (Wire::connect(port), Wire::connect(redis.port()));
+    ours.expect(&[("NOTE synced one", ":1")]);
+    assert_eq!(theirs.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    eventually("it follows", || theirs.info("master_link_status") == "up");
+    ours.expect(&[("NOTE streamed one", ":1"), ("SET after v", "OK")]);
+    eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
+    theirs.expect(&[("KEYS *", "[after]")]);
+    node.stop().wait().unwrap();
+}
+
+#[test]
 fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
     let mut server = Server::start(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.wire(), server.wire());

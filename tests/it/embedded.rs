@@ -89,6 +89,10 @@ pub fn register() {
         assert!(twice.register().is_err());
         let known = quorate::Command::read("get", |_, _| Ok(Reply::Nil));
         assert!(known.register().is_err());
+        for name in ["digest", "json.get"] {
+            let later = quorate::Command::read(name, |_, _| Ok(Reply::Nil));
+            later.register().unwrap();
+        }
     });
 }
 
@@ -104,6 +108,9 @@ fn an_application_has_commands_of_its_own() {
         node.ready().wait().unwrap();
         let mut wire = Wire::connect(port);
         assert_eq!(wire.run("Take a b"), integer(1));
+        // Names that became known after cluster version 1 stay the application's.
+        assert_eq!(wire.run("DIGEST a"), crate::kit::Value::Nil);
+        assert_eq!(wire.run("JSON.GET a"), crate::kit::Value::Nil);
         let wrong = wire.run("TAKE a");
         assert!(wrong.is_error("ERR wrong number of arguments for 'take'"));
         let script = "EVAL return(redis.call('take',KEYS[1],KEYS[2])) 2 a b";
