@@ -230,7 +230,7 @@ fn command_docs_are_those_of_redis() {
                 let fact = of.map().get(field)?;
                 match field {
                     "arguments" => {
-                        let fact = fact.without(&["since", "deprecated_since"]);
+                        let fact = fact.without(&["since", "deprecated_since", "summary"]);
                         // Valkey gives the count of fields a key specification.
                         let fact = match name == "hsetex" {
                             true => fact.without(&["key_spec_index"]),

@@ -23,7 +23,7 @@ pub const REDIS_8: &[&str] = &[
     "DELEX k IFDEQ digest",
     "DELEX k IFDNE digest",
     "DELEX k word word",
-    "MSETEX 2 a word b n [NX] [XX] [KEEPTTL] [EXAT 4102444802]",
+    "MSETEX 2 a word ab n [NX] [XX] [KEEPTTL] [EXAT 4102444802]",
     "MSETEX 1 k n [NX] [XX] [PXAT 4102444803000] [GET]",
     "MSETEX n k word",
     "MSETEX 1 k word [EX x] [EX 0]",

@@ -198,18 +198,7 @@ impl Engine {
             snapshot.memory.dataset_bytes += report.dataset_bytes;
             used_bytes = used_bytes.min(report.used_bytes);
             snapshot.memory.clients_bytes += report.clients_bytes;
-            for info in &report.keyspace {
-                if snapshot.keyspace.len() <= info.database {
-                    snapshot
-                        .keyspace
-                        .resize(info.database + 1, KeyspaceInfo::default());
-                }
-                let sum = &mut snapshot.keyspace[info.database];
-                sum.database = info.database;
-                sum.keys += info.keys;
-                sum.expires += info.expires;
-                sum.volatile_hashes += info.volatile_hashes;
-            }
+            add_keyspace(&mut snapshot.keyspace, &report.keyspace);
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
@@ -383,6 +372,20 @@ fn cpu() -> CpuInfo {
     CpuInfo {
         system: seconds(usage.ru_stime),
         user: seconds(usage.ru_utime),
+    }
+}
+
+/// Adds one shard's databases to the sums, which are indexed by database.
+fn add_keyspace(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
+    for info in shard {
+        if sums.len() <= info.database {
+            sums.resize(info.database + 1, KeyspaceInfo::default());
+        }
+        let sum = &mut sums[info.database];
+        sum.database = info.database;
+        sum.keys += info.keys;
+        sum.expires += info.expires;
+        sum.volatile_hashes += info.volatile_hashes;
     }
 }
 
