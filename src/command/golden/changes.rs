@@ -170,9 +170,31 @@ fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     words.chain([b"REPLACE".to_vec()]).collect()
 }
 
+/// Checks writes whose preconditions random commands seldom meet. Answers those that told of a change.
+fn rare_writes() -> BTreeSet<String> {
+    let (mut scene, mut replica, mut told) = (Scene::new(), Replica::new(), BTreeSet::new());
+    for line in [
+        "SET a v EX 100",
+        "PERSIST a",
+        "SADD b x y",
+        "SMOVE b c x",
+        "XADD ab 1 f v",
+        "XGROUP CREATE ab g 0",
+        "XREADGROUP GROUP g one STREAMS ab >",
+        "XACK ab g 1",
+    ] {
+        let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
+        if check(&mut scene, &words) {
+            told.insert(with_args(&words, resolve).unwrap().name.to_string());
+        }
+        replica.follow(&scene, &words);
+    }
+    told
+}
+
 #[test]
 fn every_write_tells_what_it_changed() {
-    let mut told = BTreeSet::new();
+    let mut told = rare_writes();
     let all = [
         STRINGS,
         COLLECTIONS,
