@@ -4,8 +4,6 @@
 //! name that the collection keeps: `OBJECT ENCODING` tells it, and scans of a small one give all of it at
 //! once, as there.
 
-use super::IdempotencyWindow;
-
 /// Limits of small forms, by the settings that they come from. A collection beyond one has the large
 /// form, and only a list ever goes back. A stream consists of blocks whatever its size; their limits are
 /// here as well.
@@ -54,6 +52,25 @@ impl Default for EncodingLimits {
             stream_window: IdempotencyWindow::DEFAULT,
             hll_sparse_bytes: 3000,
         }
+    }
+}
+
+/// For how long, and how many, messages of each idempotent producer a stream remembers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IdempotencyWindow {
+    pub duration_s: u32,
+    pub messages_max: u32,
+}
+
+impl IdempotencyWindow {
+    /// That of Redis, and of every stream that stores none.
+    pub const DEFAULT: IdempotencyWindow = IdempotencyWindow {
+        duration_s: 100,
+        messages_max: 100,
+    };
+
+    pub(super) fn has_expired(self, added_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(added_ms) >= u64::from(self.duration_s) * 1000
     }
 }
 

@@ -37,7 +37,7 @@ mod view;
 mod zset;
 
 pub use digest::{DIGEST_BYTES, Digest};
-pub use encoding::EncodingLimits;
+pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::Extended;
 pub use field::{ImageError, ImageReader};
 pub use hash::{Fields, Hash};
@@ -47,8 +47,8 @@ pub use member::Member;
 pub use own::{Own, OwnType};
 pub use set::Set;
 pub use stream::{
-    Claim, Claimed, Consumer, Cut, Group, Idempotency, IdempotencyWindow, Pending, References,
-    Stream, StreamEntry, StreamId, StreamRules, Trim, TrimTo,
+    Claim, Claimed, Consumer, Cut, Group, Idempotency, Pending, References, Stream, StreamEntry,
+    StreamId, StreamRules, Trim, TrimTo,
 };
 pub use text::Text;
 pub use view::{StringRef, Structure, Type, ValueRef};

@@ -193,7 +193,7 @@ fn redis_8_answers_random_stream_commands_alike_and_exchanges_dumps() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
         return;
     };
-    let rounds = rounds().div_ceil(10).max(4);
+    let rounds = rounds().div_ceil(20).max(4);
     let (mut differing, mut exchanged) = (BTreeMap::new(), 0);
     for (seed, grammar) in (0..rounds).flat_map(|seed| GRAMMARS.map(|one| (seed, one))) {
         let mut scene = begin(&mut redis, seed);

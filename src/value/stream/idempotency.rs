@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::value::encoding::IdempotencyWindow;
 use crate::value::field::{ImageError, ImageReader, put_count, put_field};
 
 use super::StreamId;
@@ -21,25 +22,6 @@ use super::StreamId;
 /// Estimated bytes besides the name: of a message, and of a producer with its first B-tree node.
 const MESSAGE_BYTES: usize = 112;
 const PRODUCER_BYTES: usize = 560;
-
-/// For how long, and how many, messages of each producer are remembered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IdempotencyWindow {
-    pub duration_s: u32,
-    pub messages_max: u32,
-}
-
-impl IdempotencyWindow {
-    /// That of Redis, and of every stream that stores none.
-    pub const DEFAULT: IdempotencyWindow = IdempotencyWindow {
-        duration_s: 100,
-        messages_max: 100,
-    };
-
-    fn has_expired(self, added_ms: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(added_ms) >= u64::from(self.duration_s) * 1000
-    }
-}
 
 #[derive(Debug, Clone, Default)]
 struct Producer {

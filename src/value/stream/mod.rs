@@ -32,7 +32,7 @@ use std::ops::Range;
 use crate::limits::FREED_HERE_MAX;
 use crate::rt::discard;
 
-use super::encoding::EncodingLimits;
+use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::field::{ImageError, ImageReader, put_count, put_field};
 use super::{Kind, Value};
 
@@ -43,7 +43,7 @@ pub use block::StreamEntry;
 pub use group::{Consumer, Group, Pending};
 pub use groups::{Claim, Claimed, StreamRules};
 pub use id::StreamId;
-pub use idempotency::{Idempotency, IdempotencyWindow};
+pub use idempotency::Idempotency;
 pub use trim::{Cut, References, Trim, TrimTo};
 
 /// Entries with ids that only grow.
