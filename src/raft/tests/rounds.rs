@@ -32,7 +32,8 @@ impl Scene {
         };
         propose(leader, 0..5).await;
         cluster.agree(&payloads(0..5)).await;
-        late.group.raft.runtime_config().elect(false);
+        // It goes on voting, and never campaigns.
+        late.group.leave().await;
         cluster.lan.hold_answers(late.id, leader.id);
         leader.log.stall();
         let last = |node: &Node| node.log.records().last().map(|one| one.position.index);
