@@ -1,6 +1,7 @@
 //! Which builds can read a data directory: a file in it, [`FILE`], holds the cluster's version in
 //! digits. It is read before all else, so that no build meets files of a layout that it does not
-//! know. A directory of release 1d47c92 gets the file once its legacy log entries are purged.
+//! know. A directory of release 1d47c92 gets the file when the cluster version rises to 2, or once its
+//! legacy log entries are purged.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -72,10 +72,16 @@ fn a_damaged_checkpoint_is_refused_and_kept() {
 }
 
 #[test]
-fn the_version_file_appears_once_legacy_entries_are_purged() {
+fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
     let file = fixture.directory(0).join("version");
-    let mut node = fixture.start(1);
+    let start = || {
+        let (directory, args) = (fixture.directory(0), fixture.settings(0));
+        Node::start_prepared(program(), &directory, &args, |command| {
+            command.env("QUORATE_SPEAKS", "1");
+        })
+    };
+    let mut node = start();
     let mut client = node.connect();
     assert!(!file.exists());
     assert_eq!(client.ask("SAVE"), ok());
@@ -84,8 +90,18 @@ fn the_version_file_appears_once_legacy_entries_are_purged() {
         field(&info, "raft_purged_index").unwrap() != "0"
     });
     node.stop();
-    fixture.start(1).connect();
+    start().connect();
     assert!(file.exists());
+}
+
+/// Release 1286908 would replay the legacy entries wrongly. It refuses a directory of version 2.
+#[test]
+fn version_2_is_recorded_while_legacy_entries_remain() {
+    let fixture = Fixture::unpack("1d47c92", "segment-log");
+    fixture.start(1).connect();
+    let file = fixture.directory(0).join("version");
+    assert_eq!(std::fs::read_to_string(file).unwrap(), "2\n");
+    fixture.verify(&mut fixture.start(1).connect());
 }
 
 #[test]
