@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::value::ImageReader;
 
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, Change, Row, Table, version};
 
 /// A library.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,6 +82,23 @@ impl Catalog {
     /// The name of the library that has this function. O(log n).
     pub fn library_of(&self, function: &[u8]) -> Option<&[u8]> {
         self.owners.get(function).map(|library| &**library)
+    }
+
+    /// The function that `FCALL name` calls: its registered name, and its library's. From cluster version 2 on
+    /// case is ignored, as in Redis; an exact match wins. O(log n) for that one, else O(n).
+    pub fn function(&self, name: &[u8]) -> Option<(&[u8], &[u8])> {
+        let found = self.owners.get_key_value(name);
+        let found = found.map(|(name, library)| (&**name, &**library));
+        found.or_else(|| self.functions_like(name).next())
+    }
+
+    /// The functions that have this name in another case, or in the same, with their libraries. None before
+    /// cluster version 2. O(n).
+    pub fn functions_like(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let ignores_case = self.version >= version::SECOND;
+        let all = self.owners.iter().filter(move |_| ignores_case);
+        let all = all.map(|(name, library)| (&**name, &**library));
+        all.filter(move |(known, _)| known.eq_ignore_ascii_case(name))
     }
 
     /// Every library with its name, in the order of the names.

@@ -63,7 +63,7 @@ use crate::value::{Digest, EncodingLimits};
 pub use change::{Change, Row};
 pub use libraries::{Function, Library};
 pub use scripts::Script;
-pub use settings::{Undeclared, version_of_setting};
+pub use settings::{ScriptLimits, Undeclared, version_of_setting};
 pub use source::{Phase, Reached, Source};
 
 use libraries::Owners;
@@ -232,6 +232,11 @@ impl Catalog {
     /// Which keys scripts may touch that they do not declare.
     pub fn undeclared_keys(&self) -> Undeclared {
         self.settings.undeclared_keys
+    }
+
+    /// What stops a script, from cluster version 2 on.
+    pub fn script_limits(&self) -> ScriptLimits {
+        self.settings.scripts
     }
 
     /// The settings of the whole cluster, each as `CONFIG GET` shows it.

@@ -1,6 +1,7 @@
 //! Settings of the whole cluster, and what they are read into.
 
 use crate::config::Eviction;
+use crate::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
 use crate::value::EncodingLimits;
 
 use super::version;
@@ -10,9 +11,26 @@ use super::version;
 pub(super) struct Settings {
     pub encodings: EncodingLimits,
     pub undeclared_keys: Undeclared,
+    pub scripts: ScriptLimits,
     pub eviction: Eviction,
     /// Databases without a log: bit n for database n.
     pub eventual: u16,
+}
+
+/// `script-max-work` and `script-max-memory`.
+#[derive(Debug, Clone, Copy)]
+pub struct ScriptLimits {
+    pub work: u64,
+    pub memory_bytes: usize,
+}
+
+impl Default for ScriptLimits {
+    fn default() -> Self {
+        ScriptLimits {
+            work: SCRIPT_WORK_DEFAULT,
+            memory_bytes: SCRIPT_MEMORY_BYTES_DEFAULT,
+        }
+    }
 }
 
 /// Which keys a script may touch that it does not declare: `script-undeclared-keys`.
@@ -91,6 +109,8 @@ const SETTINGS: &[Setting] = &[
         shown: |settings| settings.eviction.name().to_string(),
     },
     number!("maxmemory-samples", eviction.samples),
+    number!("script-max-memory", scripts.memory_bytes),
+    number!("script-max-work", scripts.work),
     Setting {
         name: "script-undeclared-keys",
         read: |settings, text| {
@@ -117,7 +137,12 @@ const SETTINGS: &[Setting] = &[
 ];
 
 /// Settings that a node of cluster version 1 does not know. It would stop at such a row.
-const SINCE_SECOND: &[&str] = &["stream-idmp-duration", "stream-idmp-maxsize"];
+const SINCE_SECOND: &[&str] = &[
+    "script-max-memory",
+    "script-max-work",
+    "stream-idmp-duration",
+    "stream-idmp-maxsize",
+];
 
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {

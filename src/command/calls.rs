@@ -3,20 +3,24 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::acl::{Permission, User};
-use crate::catalog::{Catalog, Undeclared};
-use crate::keyspace::Database;
+use crate::catalog::{Catalog, Undeclared, version};
 use crate::limits::DATABASES;
 use crate::lua::Server;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::slot::slot_of;
 
+use super::census::{Census, Tally};
 use super::context::Context;
+use super::cost::Sizes;
 use super::eventual::refused_by_eventual;
 use super::following::READ_ONLY;
 use super::introspect::command_at;
-use super::permission::{Denied, permits};
+use super::permission::permits;
+use super::pubsub::{Fanout, SPUBLISH};
 use super::resolve::resolve;
-use super::spec::{Flags, Reach, Route, Spec};
+use super::runner::Listener;
+use super::spec::{Flags, Outcome, Reach, Route, Spec};
+use super::table::by_name;
 use super::transaction::each_place;
 
 /// What a script has at hand besides its context.
@@ -33,8 +37,8 @@ pub(super) trait Inner {
     /// Tells what the outer command has changed by itself.
     fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
 
-    /// Hears what its user may not do.
-    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>);
+    /// Who hears what the script does.
+    fn listener(&mut self) -> &mut dyn Listener;
 }
 
 /// Which keys a script may touch.
@@ -91,12 +95,17 @@ pub(super) struct Calls<'s, 'c> {
     db: u8,
     /// See [`Server::work`].
     work: u64,
+    /// Of the `EVAL` or `FCALL`.
+    args: Args<'s>,
+    /// Read on first use.
+    census: Option<Census<'s>>,
 }
 
 impl<'s, 'c> Calls<'s, 'c> {
     pub fn new(
         context: &'s mut Context<'c>,
         inner: &'s mut dyn Inner,
+        args: Args<'s>,
         allowed: Allowed<'s>,
         no_writes: bool,
         allows_full_memory: bool,
@@ -109,18 +118,22 @@ impl<'s, 'c> Calls<'s, 'c> {
             allowed,
             no_writes,
             work: 0,
+            args,
+            census: None,
         }
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
-        let spec = find(args)?;
-        if spec.flags.has(Flags::NOSCRIPT) {
+        let spec = self.find(args)?;
+        let is_v1 = !self.context.since(version::SECOND);
+        // `WAITAOF` has the flag as in Redis 7.2, and is allowed as in later releases.
+        if spec.flags.has(Flags::NOSCRIPT) && (is_v1 || spec.name != "waitaof") {
             return Err(NOT_ALLOWED);
         }
         if let Some(user) = self.context.user.clone()
             && let Err(denied) = permits(&user, spec, args)
         {
-            self.inner.denied(&user, denied, spec, args);
+            self.inner.listener().denied(&user, denied, spec, args);
             return Err(denied.error_in_script(&user, spec));
         }
         if self.no_writes && spec.flags.has(Flags::WRITE) {
@@ -135,7 +148,7 @@ impl<'s, 'c> Calls<'s, 'c> {
             return Err(READ_ONLY);
         }
         if spec.route == Route::Session {
-            return self.answer(spec, args);
+            return self.run_without_keys(spec, args);
         }
         if is_eventual && let Some(error) = refused_by_eventual(spec, args) {
             return Err(error);
@@ -148,10 +161,38 @@ impl<'s, 'c> Calls<'s, 'c> {
         if !matches!(self.allowed, Allowed::All) {
             self.look_at_keys(spec, args)?;
         }
-        if !spec.flags.has(Flags::FAST) {
-            self.work = self.elements_looked_at(spec, args);
+        let (context, db) = (&*self.context, self.db);
+        // Flagged as fast in Redis, though they may hash a whole value.
+        let is_fast = spec.flags.has(Flags::FAST) && !matches!(spec.name, "digest" | "delex");
+        self.work = match (is_fast, is_v1) {
+            (true, _) => 0,
+            (false, true) => Sizes { context, db }.work_v1(spec, args),
+            (false, false) => Sizes { context, db }.work_before(spec, args),
+        };
+        self.inner.listener().script_calls(db, spec, args);
+        (self.context.in_script, self.context.outlet.scanned) = (true, 0);
+        let reply = self.inner.run(self.context, spec, db, args);
+        self.context.in_script = false;
+        if !is_fast && !is_v1 {
+            let context = &*self.context;
+            self.work += Sizes { context, db }.work_after(spec, args, &reply);
         }
-        Ok(self.inner.run(self.context, spec, self.db, args))
+        Ok(reply)
+    }
+
+    /// The command that a script names, among those of the cluster's version.
+    fn find(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
+        let is_known = |spec: &Spec| self.context.since(spec.version);
+        match resolve(args) {
+            Ok(spec) if is_known(spec) => Ok(spec),
+            Err(error)
+                if error.0.starts_with("ERR wrong number")
+                    && by_name(args.get(0)).is_some_and(is_known) =>
+            {
+                Err(WRONG_ARITY)
+            }
+            _ => Err(Error::fixed("ERR Unknown Redis command called from script")),
+        }
     }
 
     /// Runs `act` where a key lies that the outer command, `spec`, looks at or changes by itself.
@@ -213,36 +254,6 @@ impl<'s, 'c> Calls<'s, 'c> {
         }
     }
 
-    /// Elements that a command goes through, where its reply may be short all the same.
-    fn elements_looked_at(&self, spec: &Spec, args: Args<'_>) -> u64 {
-        let context = &*self.context;
-        let databases = || {
-            let shards = std::iter::once(&*context.keyspace).chain(&*context.others);
-            shards.filter_map(|shard| shard.databases().nth(self.db.into()))
-        };
-        let keys = || databases().map(Database::len).sum::<usize>();
-        let elements = match spec.name {
-            "keys" => keys(),
-            "scan" => {
-                let count = (2..args.len()).find(|at| args.is(*at, "count"));
-                let count = count.and_then(|at| parse_int(args.at(at + 1)?));
-                keys().min(count.unwrap_or(0) as usize)
-            }
-            name if GO_THROUGH_ALL.contains(&name) => {
-                let mut elements = 0;
-                spec.each_key(args, |at| {
-                    let key = args.get(at);
-                    let found = databases().find_map(|one| one.peek(key, context.now_ms));
-                    elements += found.map_or(0, |entry| entry.value().elements());
-                });
-                elements
-            }
-            _ => 0,
-        };
-        // Some 50 ns for each.
-        elements as u64 * 10
-    }
-
     /// # Errors
     /// Where a command would touch a key that the script may not.
     fn look_at_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
@@ -261,8 +272,57 @@ impl<'s, 'c> Calls<'s, 'c> {
         Err(not_declared(&what))
     }
 
+    fn run_without_keys(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
+        let timing = self.inner.listener().begin(spec, args);
+        let reply = self.answer(spec, args)?;
+        let listener = self.inner.listener();
+        listener.script_calls(self.db, spec, args);
+        listener.ended(spec, args, timing, &reply);
+        Ok(reply)
+    }
+
+    /// The sum of these tallies for a channel, by the census of the script.
+    fn subscribers(&mut self, channel: &[u8], tallies: &[Tally]) -> i64 {
+        let Some(bytes) = self.context.census else {
+            return 1;
+        };
+        let census = self
+            .census
+            .get_or_insert_with(|| Census::read(bytes, self.args));
+        census.subscribers(channel, tallies)
+    }
+
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
+        if self.no_writes {
+            return Err(NO_WRITES);
+        }
+        // A script that was logged just before its database became eventual runs on every replica.
+        let is_origin = self.context.publishes;
+        let fanout = match self.context.catalog.is_eventual(self.db.into()) {
+            true => is_origin.then_some(Fanout::Cluster),
+            false => Some(Fanout::Replica { is_origin }),
+        };
+        if let Some(fanout) = fanout {
+            self.inner.listener().publish(spec, args, fanout);
+        }
+        let tallies: &[Tally] = match spec.id {
+            SPUBLISH => &[Tally::Shard],
+            _ => &[Tally::Channel, Tally::Pattern],
+        };
+        Ok(Reply::Int(self.subscribers(args.get(1), tallies)))
+    }
+
+    /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
+    fn count_subscribers(&mut self, args: Args<'_>, tally: Tally) -> Reply<'static> {
+        let pairs = args.iter_from(2).flat_map(|channel| {
+            let count = self.subscribers(channel, &[tally]);
+            [Reply::bulk_owned(channel), Reply::Int(count)]
+        });
+        Reply::Array(pairs.collect())
+    }
+
     /// The commands that are not on keys, as far as every replica answers alike.
-    fn answer(&mut self, spec: &Spec, args: Args<'_>) -> Result<Reply<'static>, Error> {
+    fn answer(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<Reply<'static>, Error> {
         Ok(match spec.name {
             "ping" if args.len() > 2 => return Err(WRONG_ARITY),
             "ping" => match args.at(1) {
@@ -287,40 +347,27 @@ impl<'s, 'c> Calls<'s, 'c> {
             name if name.starts_with("command") => {
                 command_at(args, self.context.catalog.version())?
             }
+            _ if !self.context.since(version::SECOND) => return Err(NOT_ALLOWED),
+            "publish" | "spublish" => self.publish(spec, args)?,
+            "pubsub|numsub" => self.count_subscribers(args, Tally::Channel),
+            "pubsub|shardnumsub" => self.count_subscribers(args, Tally::Shard),
+            "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
+            // They do not block in a script, and who has acknowledged what differs from node to node.
+            "wait" => check_wait(args).map(|()| Reply::Int(0))?,
+            "waitaof" => check_wait(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
             _ => return Err(NOT_ALLOWED),
         })
     }
 }
 
-/// Commands that take as long as their keys' values are, and may answer with a number. What removes
-/// elements is none: it cannot go on for long.
-const GO_THROUGH_ALL: [&str; 25] = [
-    "bitcount",
-    "bitop",
-    "bitpos",
-    "copy",
-    "dump",
-    "lcs",
-    "linsert",
-    "lpos",
-    "lrem",
-    "sdiff",
-    "sdiffstore",
-    "sinter",
-    "sintercard",
-    "sinterstore",
-    "sort",
-    "sort_ro",
-    "sunion",
-    "sunionstore",
-    "zdiff",
-    "zdiffstore",
-    "zinter",
-    "zintercard",
-    "zinterstore",
-    "zunion",
-    "zunionstore",
-];
+/// The arguments of `WAIT` and `WAITAOF`: numbers, the last of which is a timeout.
+fn check_wait(args: Args<'_>) -> Result<(), Error> {
+    let numbers: Option<Vec<i64>> = args.iter_from(1).map(parse_int).collect();
+    match numbers.ok_or(Error::NOT_INTEGER)?[..] {
+        [.., ..0] => Err(Error::fixed("ERR timeout is negative")),
+        _ => Ok(()),
+    }
+}
 
 fn not_declared(what: &str) -> Error {
     Error::new(format!(
@@ -333,14 +380,6 @@ const NO_WRITES: Error = Error::fixed("ERR Write commands are not allowed from r
 const NOT_ALLOWED: Error = Error::fixed("ERR This Redis command is not allowed from script");
 const WRONG_ARITY: Error =
     Error::fixed("ERR Wrong number of args calling Redis command from script");
-
-/// The command that a script names.
-fn find(args: Args<'_>) -> Result<&'static Spec, Error> {
-    resolve(args).map_err(|error| match error.0.starts_with("ERR wrong number") {
-        true => WRONG_ARITY,
-        false => Error::fixed("ERR Unknown Redis command called from script"),
-    })
-}
 
 impl Server for Calls<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
@@ -356,7 +395,7 @@ impl Server for Calls<'_, '_> {
     }
 
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
-        let spec = find(args)?;
+        let spec = self.find(args)?;
         let user = self.context.user.as_deref();
         Ok(user.is_none_or(|user| permits(user, spec, args).is_ok()))
     }

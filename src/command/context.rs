@@ -67,9 +67,12 @@ pub struct Context<'c> {
     pub is_memory_full: bool,
     /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::legacy`]).
     pub is_legacy: bool,
-    /// Whether this node took the command from its client. Every replica runs a script; what it
-    /// publishes leaves from here alone, and so once.
+    /// Whether this node took the command from its client: messages for other nodes leave from here alone.
     pub publishes: bool,
+    /// Whether a script has called the command.
+    pub in_script: bool,
+    /// The subscriber counts that were logged with the command ([`super::census`]).
+    pub census: Option<&'c [u8]>,
 }
 
 /// What a command hears that would reach from an eventual database into one with a log, or back.

@@ -11,13 +11,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::catalog::{Catalog, Undeclared};
-use crate::lua::{self, Input, Limits};
+use crate::lua::{self, Input};
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::calls::{Allowed, Calls, Inner};
 use super::context::Context;
 use super::own;
 use super::script::functions::flags_of;
+use super::script::limits;
 use super::script::scripts::sha_of;
 use super::scripting::EVAL_RO;
 use super::spec::{Flags, Keys, Outcome, Reach, Spec};
@@ -90,7 +91,7 @@ pub(super) fn run(
             true => Protocol::Resp3,
             false => Protocol::Resp2,
         },
-        limits: Limits::default(),
+        limits: limits(context.catalog),
     };
     // What holds the script must outlive its calls, which may change the catalog.
     let revised = context.revised.clone();
@@ -98,10 +99,10 @@ pub(super) fn run(
     let allowed = Allowed::of(catalog, context, &keys);
     tracing::debug!("a script runs at entry {index}");
     if is_function {
-        let name = args.get(1);
-        let library = catalog.library_of(name);
-        let found = library.and_then(|library| Some((library, catalog.library(library)?)));
-        let Some((library, source)) = found else {
+        let found = catalog.function(args.get(1));
+        let found =
+            found.and_then(|(name, library)| Some((name, library, catalog.library(library)?)));
+        let Some((name, library, source)) = found else {
             return Err(Error::fixed("ERR Function not found"));
         };
         let function = source.functions.iter().find(|one| one.name == name);
@@ -116,7 +117,7 @@ pub(super) fn run(
             return Err(MEMORY_FULL);
         }
         let no_writes = flags.no_writes;
-        let mut calls = Calls::new(context, inner, allowed, no_writes, allows_full_memory);
+        let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
         let library = String::from_utf8_lossy(library);
         let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
         return outcome(reply);
@@ -132,11 +133,14 @@ pub(super) fn run(
         None if is_known => return Err(NO_SCRIPT),
         None => {
             // What is no script is not kept.
-            lua::check(args.get(1))?;
+            lua::check(args.get(1), input.limits.version)?;
             if !is_read_only
                 && let Some(change) = catalog.with_script(sha.as_bytes(), args.get(1), false)
             {
+                let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
                 context.change_catalog(change)?;
+                let counter = &context.database().evicted_scripts;
+                counter.set(counter.get() + evicted);
             }
             args.get(1)
         }
@@ -146,7 +150,7 @@ pub(super) fn run(
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
         return Err(MEMORY_FULL);
     }
-    let mut calls = Calls::new(context, inner, allowed, no_writes, allows_full_memory);
+    let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     outcome(lua::run(&sha, body, &input, &mut calls))
 }
 

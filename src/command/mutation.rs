@@ -6,15 +6,16 @@
 //! | 2 | id of the command |
 //! | 2 | slot of its keys, or [`MANY`] |
 //! | 1 | database |
-//! | 1 | flags: 1 where memory was full when it was taken, 2 where a user stands at the end |
+//! | 1 | flags: 1 memory was full when it was taken; 2, 4, 8 the trailers; 16 its name was typed in upper case |
 //! | 4 | count of arguments, the name left out |
 //! | .. | each argument: 4 bytes length, then its bytes |
-//! | .. | the name of the user whose rights bind what the command calls, then 4 bytes for its length |
-//!
-//! Only scripts call others, and only users who may not do everything are named.
+//! | .. | each [`Trailer`] that it has, in their order: its bytes, then 4 bytes for their length |
 //!
 //! All numbers are little-endian.
 
+use std::borrow::Cow;
+
+use crate::catalog::version;
 use crate::resp::{Args, Span};
 
 /// In place of a slot: keys of several slots, or no key.
@@ -22,7 +23,20 @@ pub const MANY: u16 = u16::MAX;
 
 /// Flags of a command.
 const MEMORY_FULL: u8 = 1;
-const HAS_USER: u8 = 2;
+const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::Census as u8;
+const UPPER_CASE: u8 = 16;
+
+/// What may follow the arguments. The values are flags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Trailer {
+    /// The user whose rights bind what a script calls, unless that user may do everything.
+    User = 2,
+    /// The command's name, if it was typed in mixed case. From cluster version 2 on.
+    Name = 4,
+    /// Subscriber counts for scripts that publish, see `census.rs`. From cluster version 2 on.
+    Census = 8,
+}
 
 /// Bytes before the arguments.
 pub const HEAD_BYTES: usize = 14;
@@ -37,7 +51,7 @@ pub struct Head {
     pub db: u8,
     /// Memory was full when the command was taken: what it calls may take no more.
     pub is_memory_full: bool,
-    has_user: bool,
+    flags: u8,
     /// Arguments, the name left out.
     pub count: u32,
 }
@@ -96,39 +110,76 @@ pub fn head(bytes: &[u8]) -> Option<Head> {
         slot: u16::from_le_bytes([head[6], head[7]]),
         db: head[8],
         is_memory_full: head[9] & MEMORY_FULL != 0,
-        has_user: head[9] & HAS_USER != 0,
+        flags: head[9],
         count: number(10),
     })
 }
 
-/// Names the user whose rights bind what the command calls that was appended to `out` from `begin` on.
+/// Adds a trailer to the command that was appended to `out` from `begin` on. It has no later one yet.
 #[cold]
-pub fn bind(out: &mut Vec<u8>, begin: usize, user: &[u8]) {
-    out.extend_from_slice(user);
-    out.extend_from_slice(&(user.len() as u32).to_le_bytes());
+pub fn add_trailer(out: &mut Vec<u8>, begin: usize, trailer: Trailer, bytes: &[u8]) {
+    debug_assert!(out[begin + 9] & TRAILERS < trailer as u8);
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     let length = (out.len() - begin) as u32;
     out[begin..begin + 4].copy_from_slice(&length.to_le_bytes());
-    out[begin + 9] |= HAS_USER;
+    out[begin + 9] |= trailer as u8;
 }
 
-/// Where the arguments end and the user's name does, for a command that has one.
+/// Splits a command that has trailers into what precedes `wanted`, and that trailer if it has it.
 #[cold]
-fn ends(bytes: &[u8]) -> Option<(usize, usize)> {
-    let (rest, length) = bytes.split_last_chunk::<4>()?;
-    let begin = rest
-        .len()
-        .checked_sub(u32::from_le_bytes(*length) as usize)?;
-    Some((begin, rest.len()))
+fn split(bytes: &[u8], head: Head, wanted: Trailer) -> Option<(&[u8], &[u8])> {
+    let (mut rest, mut last) = (bytes.get(..head.length)?, &[][..]);
+    for trailer in [Trailer::Census, Trailer::Name, Trailer::User] {
+        if head.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
+            let (before, length) = rest.split_last_chunk::<4>()?;
+            let begin = before
+                .len()
+                .checked_sub(u32::from_le_bytes(*length) as usize)?;
+            (rest, last) = before.split_at(begin);
+        }
+    }
+    Some((rest, last))
+}
+
+/// A trailer of the command at the start of `bytes`.
+#[inline]
+pub fn trailer(bytes: &[u8], head: Head, trailer: Trailer) -> Option<&[u8]> {
+    match head.flags & trailer as u8 {
+        0 => None,
+        _ => Some(split(bytes, head, trailer)?.1),
+    }
 }
 
 /// The user whose rights bind what the command at the start of `bytes` calls. `None`: nobody's do.
 #[inline]
 pub fn user(bytes: &[u8], head: Head) -> Option<&[u8]> {
-    if !head.has_user {
-        return None;
+    trailer(bytes, head, Trailer::User)
+}
+
+/// Records how the name was typed of the command that was appended to `out` from `begin` on.
+#[inline]
+pub fn note_spelling(out: &mut Vec<u8>, begin: usize, name: &[u8], cluster_version: u16) {
+    if !name.iter().any(u8::is_ascii_lowercase) {
+        out[begin + 9] |= UPPER_CASE;
+    } else if name.iter().any(u8::is_ascii_uppercase) && cluster_version >= version::SECOND {
+        add_trailer(out, begin, Trailer::Name, name);
     }
-    let (begin, end) = ends(bytes.get(..head.length)?)?;
-    Some(&bytes[begin..end])
+}
+
+/// The name of a command as its client typed it, for `SLOWLOG` and `MONITOR`. `args` are a request's, or
+/// come from [`args`]. `name` is the command table's.
+pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
+    if let Some(name @ [_, ..]) = args.at(0) {
+        return name.into();
+    }
+    let name = name.split('|').next().unwrap_or_default().as_bytes();
+    let bytes = args.buffer();
+    match head(bytes) {
+        Some(head) if head.flags & UPPER_CASE != 0 => name.to_ascii_uppercase().into(),
+        Some(head) => trailer(bytes, head, Trailer::Name).unwrap_or(name).into(),
+        None => name.into(),
+    }
 }
 
 /// The first argument of the command at the start of `bytes`: its key, for most.
@@ -145,10 +196,11 @@ pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
 pub fn args<'a>(bytes: &'a [u8], head: Head, spans: &'a mut Vec<Span>) -> Option<Args<'a>> {
     Span::recycle(spans);
     spans.push(Span { start: 0, end: 0 });
-    let mut bytes = bytes.get(..head.length)?;
-    if head.has_user {
-        bytes = &bytes[..ends(bytes)?.0];
-    }
+    let whole = bytes.get(..head.length)?;
+    let bytes = match head.flags & TRAILERS {
+        0 => whole,
+        _ => split(whole, head, Trailer::User)?.0,
+    };
     let mut at = HEAD_BYTES;
     for _ in 0..head.count {
         let length = bytes.get(at..at + 4)?;
@@ -163,7 +215,7 @@ pub fn args<'a>(bytes: &'a [u8], head: Head, spans: &'a mut Vec<Span>) -> Option
             end: at as u32,
         });
     }
-    (at == bytes.len()).then(|| Args::new(bytes, spans))
+    (at == bytes.len()).then(|| Args::new(whole, spans))
 }
 
 #[cfg(test)]
@@ -197,11 +249,43 @@ mod tests {
     }
 
     #[test]
+    fn every_combination_of_trailers_reads_back() {
+        for (user, name, census) in (0..12).map(|n| (n & 1 == 1, n / 4, n & 2 == 2)) {
+            let (name, mut bytes) = ([&b"set"[..], b"SET", b"sEt"][name], Vec::new());
+            write_slices(&mut bytes, 2, 0, 0, &[b"key", b"value"]);
+            if user {
+                add_trailer(&mut bytes, 0, Trailer::User, b"alice");
+            }
+            note_spelling(&mut bytes, 0, name, version::SECOND);
+            if census {
+                add_trailer(&mut bytes, 0, Trailer::Census, b"");
+            }
+            let (found, mut spans) = (head(&bytes).unwrap(), Vec::new());
+            let read = args(&bytes, found, &mut spans).unwrap();
+            assert_eq!((read.len(), read.get(2)), (3, &b"value"[..]));
+            assert_eq!(typed_name("set", read), name);
+            assert_eq!(super::user(&bytes, found), user.then_some(&b"alice"[..]));
+            let counted = trailer(&bytes, found, Trailer::Census);
+            assert_eq!(counted, census.then_some(&b""[..]));
+        }
+    }
+
+    /// A node of that version takes a trailer that it does not know for damage.
+    #[test]
+    fn version_1_gets_no_new_trailer() {
+        let mut bytes = Vec::new();
+        write_slices(&mut bytes, 7, 0, 0, &[b"key"]);
+        let plain = bytes.clone();
+        note_spelling(&mut bytes, 0, b"Get", version::FIRST);
+        assert_eq!(bytes, plain);
+    }
+
+    #[test]
     fn a_command_may_name_a_user() {
         let mut bytes = b"before".to_vec();
         write_slices(&mut bytes, 7, 99, 3, &[b"key", b"value"]);
         assert_eq!(user(&bytes[6..], head(&bytes[6..]).unwrap()), None);
-        bind(&mut bytes, 6, b"alice");
+        add_trailer(&mut bytes, 6, Trailer::User, b"alice");
         let (bytes, mut spans) = (&bytes[6..], Vec::new());
         let found = head(bytes).unwrap();
         assert_eq!(found.length, bytes.len());

@@ -12,6 +12,7 @@ use crate::value::{DIGEST_BYTES, Digest};
 
 use super::context::{Context, Rng};
 use super::keys::cursor_shard;
+use super::pubsub::Fanout;
 use super::runner::{Listener, run_owned};
 use super::spec::{Combine, Reach, Route, Spec};
 use super::transaction::each_place;
@@ -22,8 +23,7 @@ type Place = (u8, Vec<u8>, usize);
 /// Runs a command inside the one that has `context`: the same reply, and the same changes, on any
 /// number of shards. `listener` hears of them, once for each shard that it runs on.
 ///
-/// `PUBLISH` answers 0, however many hear it: no replica knows that of the others, and a script may
-/// decide by it what it writes.
+/// `PUBLISH` answers 0, however many hear it. That of a script does not come here.
 pub fn run_nested(
     context: &mut Context<'_>,
     spec: &'static Spec,
@@ -33,7 +33,7 @@ pub fn run_nested(
 ) -> Reply<'static> {
     if spec.publishes() {
         if context.publishes {
-            listener.publish(spec, args);
+            listener.publish(spec, args, Fanout::Cluster);
         }
         return Reply::Int(0);
     }

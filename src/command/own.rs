@@ -145,7 +145,7 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
 
 /// The command itself with its arguments, where one from the log stands for it.
 #[inline]
-pub(super) fn stands_for<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec, Args<'a>) {
+pub fn stands_for<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec, Args<'a>) {
     match spec.id {
         WRITES | READS => match by_name(args.get(1)) {
             Some(own) => (own.spec, args.skip(1)),
@@ -189,7 +189,7 @@ pub(super) fn run(
     };
     let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.number()));
     let mut running = Running {
-        calls: Calls::new(context, inner, allowed, !spec.writes(), false),
+        calls: Calls::new(context, inner, args, allowed, !spec.writes(), false),
         command: (spec, args),
         now_ms,
         rng,

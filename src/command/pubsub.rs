@@ -1,5 +1,5 @@
 //! Messages between clients: what the commands are. The node answers them; a script publishes by
-//! [`run_nested`](super::run_nested).
+//! [`Listener::publish`](super::Listener::publish).
 
 use super::connection::{CONTAINER, PLAIN, QUICK, session};
 use super::server::help;
@@ -8,6 +8,16 @@ use super::spec::{Flags, Group, Keys, Spec};
 /// Ids of the commands that publish.
 pub const PUBLISH: u16 = 576;
 pub const SPUBLISH: u16 = 577;
+
+/// Who delivers a message that is published inside another command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fanout {
+    /// This node alone publishes it, and sends it to the others.
+    Cluster,
+    /// Every replica publishes it to its own subscribers. Witnesses run no scripts, so the node that
+    /// took the command from its client sends it to them.
+    Replica { is_origin: bool },
+}
 
 impl Spec {
     /// Whether it publishes its argument 2 to channel 1.

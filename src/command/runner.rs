@@ -15,6 +15,7 @@ use super::eval;
 use super::following;
 use super::nested::run_nested;
 use super::permission::Denied;
+use super::pubsub::Fanout;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC, run_transaction};
 
@@ -30,10 +31,14 @@ pub trait Listener {
         Events::NONE
     }
 
-    /// Carries out a `PUBLISH` or `SPUBLISH` that stands inside another command. Called on the node
-    /// alone that took that one from its client.
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        let _ = (spec, args);
+    /// Carries out a `PUBLISH` or `SPUBLISH` that stands inside another command.
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        let _ = (spec, args, fanout);
+    }
+
+    /// A script is about to run this command in database `db`.
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        let _ = (db, spec, args);
     }
 
     /// Takes what a command changed, in order. Called only where there is something.
@@ -211,7 +216,7 @@ impl<L: Listener> Inner for Inside<'_, L> {
         tell(spec, context, args, self.0);
     }
 
-    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
-        self.0.denied(user, denied, spec, args);
+    fn listener(&mut self) -> &mut dyn Listener {
+        self.0
     }
 }

@@ -399,11 +399,11 @@ impl Spec {
     }
 
     /// Whether this request takes a short time for certain, so that it need not be timed: it does
-    /// little for each of its bytes, and has at most `bytes_max`.
+    /// little for each of its bytes, and has fewer than `bytes_max`.
     #[inline]
     pub fn is_short(&self, args: Args<'_>, bytes_max: usize) -> bool {
         (self.flags.has(Flags::FAST) || self.complexity == "O(1)")
-            && args.extent() <= bytes_max
+            && args.extent() < bytes_max
             && !(self.flags.has(Flags::BY_NUMBER) && args.len() > 2)
     }
 

@@ -221,7 +221,6 @@ pub(super) const FOREIGN: &[Directive] = &[
     foreign("shutdown-on-sigterm", "default", List, STOP),
     foreign("shutdown-timeout", "10", NUMBER, STOP),
     foreign("always-show-logo", "no", Flag, OTHER),
-    foreign("busy-reply-threshold", "5000", NUMBER, OTHER),
     foreign("crash-log-enabled", "yes", Flag, OTHER),
     foreign("crash-memcheck-enabled", "yes", Flag, OTHER),
     foreign("disable-thp", "yes", Flag, OTHER),

@@ -448,6 +448,11 @@ impl Config {
         (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)
     }
 
+    /// After how many ms a script is logged as slow; 0: never.
+    pub fn slow_script_ms(&self) -> u64 {
+        self.int(Name::BusyReplyThreshold) as u64
+    }
+
     pub fn slowlog_len_max(&self) -> usize {
         self.int(Name::SlowlogMaxLen) as usize
     }

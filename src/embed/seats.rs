@@ -40,6 +40,8 @@ pub(super) struct Seats {
     sessions: HashMap<u64, u64>,
     /// Calls that stand by themselves and were not dispatched yet.
     line: VecDeque<Taken>,
+    /// The seat of the first of them, while an answer from other cores or nodes is on its way there.
+    line_seat: Option<u64>,
     /// Such calls under way.
     under_way: usize,
     /// Sessions with calls that were not dispatched yet.
@@ -102,6 +104,7 @@ impl Seats {
             free: Vec::new(),
             sessions: HashMap::new(),
             line: VecDeque::new(),
+            line_seat: None,
             under_way: 0,
             waiting: Vec::new(),
             dirty: Vec::new(),
@@ -228,9 +231,13 @@ impl Seats {
     fn run_line(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         while let Some(taken) = self.line.pop_front() {
-            let id = self.sit(None, None, engine.now_ms());
+            let kept = self.line_seat.take();
+            let id = kept.unwrap_or_else(|| self.sit(None, None, engine.now_ms()));
             if let Some(taken) = self.dispatch(id, taken, engine) {
-                self.clear(id);
+                match self.get(id).is_some_and(|seat| seat.client.has_census()) {
+                    true => self.line_seat = Some(id),
+                    false => self.clear(id),
+                }
                 self.line.push_front(taken);
                 break;
             }
@@ -260,6 +267,7 @@ impl Seats {
 
     /// Gives a seat's replies to its calls, and takes it back where it is not needed any more.
     fn settle(&mut self, id: u64) {
+        let is_in_line = self.line_seat == Some(id);
         let Some(seat) = self.get(id) else {
             return;
         };
@@ -284,7 +292,7 @@ impl Seats {
             }
         }
         match seat.session {
-            None if seat.in_flight.is_empty() => {
+            None if seat.in_flight.is_empty() && !is_in_line => {
                 self.under_way -= 1;
                 self.clear(id);
             }
@@ -321,6 +329,9 @@ impl Seats {
     /// Refuses what was taken and not dispatched.
     fn refuse_waiting(&mut self) {
         let mut refused = std::mem::take(&mut self.line);
+        if let Some(id) = self.line_seat.take() {
+            self.clear(id);
+        }
         for seat in &mut self.seats {
             refused.append(&mut seat.waiting);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::clock;
-use crate::command::{At, Context, Denied, Flags, Listener, Rng, Spec, added_by, run};
+use crate::command::{At, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run};
 use crate::keyspace::{Change, Event, Events, Gate, Hash64, Keyspace, Outlet, Table};
 use crate::limits::DATABASES;
 use crate::metrics::Timing;
@@ -172,8 +172,12 @@ impl<L: Listener> Listener for Ear<'_, L> {
         HEARD.or(self.listener.asked()).not_passed_on()
     }
 
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        self.listener.publish(spec, args);
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.listener.publish(spec, args, fanout);
+    }
+
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.listener.script_calls(db, spec, args);
     }
 
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
@@ -307,6 +311,8 @@ impl Replica {
             is_memory_full: request.is_memory_full,
             is_legacy: false,
             publishes: true,
+            in_script: false,
+            census: None,
         };
         let mut ear = Ear {
             listener,

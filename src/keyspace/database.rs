@@ -28,6 +28,8 @@ pub struct Database {
     pub(super) volatile_hashes: usize,
     /// Fields of hashes that were removed at their expiry.
     expired_fields: Cell<u64>,
+    /// Cached scripts that an `EVAL` in this database displaced.
+    pub evicted_scripts: Cell<u64>,
     expiry: Expiry,
     pub(super) accesses: Accesses,
     pub(super) tombstones: Tombstones,
@@ -48,6 +50,7 @@ impl Database {
             volatile: 0,
             volatile_hashes: 0,
             expired_fields: Cell::new(0),
+            evicted_scripts: Cell::new(0),
             heap_bytes: 0,
             expiry: Expiry::default(),
             accesses: Accesses::default(),
@@ -63,6 +66,7 @@ impl Database {
             hits: self.hits.clone(),
             misses: self.misses.clone(),
             expired_fields: self.expired_fields.clone(),
+            evicted_scripts: self.evicted_scripts.clone(),
             ..Database::new(self.seed)
         };
         next.record_accesses(self.accesses.recording());
@@ -167,11 +171,12 @@ impl Database {
         (self.hits.get(), self.misses.get())
     }
 
-    /// Counts look-ups and expired fields from nothing again (`CONFIG RESETSTAT`).
+    /// Resets the counters (`CONFIG RESETSTAT`).
     pub fn reset_lookups(&self) {
         self.hits.set(0);
         self.misses.set(0);
         self.expired_fields.set(0);
+        self.evicted_scripts.set(0);
     }
 
     /// Bytes that the data take: table, entries with all that they lead to, and due times. O(1).

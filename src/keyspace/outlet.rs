@@ -149,6 +149,8 @@ pub struct Outlet {
     pub reads: Reads,
     /// What replicas of Redis are to be told.
     pub passed: Passed,
+    /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
+    pub scanned: usize,
 }
 
 impl Outlet {

@@ -3,7 +3,7 @@
 //! A bound that users may want to change is a setting instead (`config`). What nodes may take of each
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `room.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
-//! full and stalled disks in `disk.rs`, all else in this file.
+//! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
@@ -11,6 +11,7 @@ mod apply;
 mod disk;
 mod eventual;
 mod peers;
+mod pubsub;
 mod room;
 mod scripts;
 
@@ -18,6 +19,7 @@ pub use apply::*;
 pub use disk::*;
 pub use eventual::*;
 pub use peers::*;
+pub use pubsub::*;
 pub use room::*;
 pub use scripts::*;
 
@@ -483,25 +485,8 @@ pub const CHECKPOINT_EXPORT_PIECES: usize = 4;
 const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_PIECE_BYTES);
 const _: () = assert!(CAPTURE_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
-/// Bytes of messages that one core has on their way to listeners of other cores and nodes, or of its own
-/// turn, before its publishers wait: as for writes.
-pub const PUBLISHED_BYTES_MAX: usize = SUBMITTED_BYTES_MAX;
-
-/// Bytes of messages that wait for one node before further ones do not go to it. Little enough that what it
-/// gets once it answers again is not old, and that publishers are not held up by a slow way.
-pub const PUBLISHED_WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-const _: () = assert!(PUBLISHED_WAITING_BYTES_MAX < PUBLISHED_BYTES_MAX);
-
-/// Bytes of messages in one call to another node: batches for a leader, and reads, go the same way.
-pub const PUBLISHED_CALL_BYTES_SOFT: usize = 512 * 1024;
-
 /// How long a follower waits for its leader's word on which members are there, in ms: about an election.
 pub const PRESENCE_PATIENCE_MS: u64 = 300;
-
-/// How long a publisher waits for other nodes to count who hears it, in ms, and `PUBSUB` for their answers:
-/// about an election. A node that is silent for longer is not waited for again until it answers.
-pub const PUBLISH_PATIENCE_MS: u64 = 300;
 
 /// Names that a core forgets in a turn, of those that connections listened to which are gone, or that are
 /// tracked and have no room: some 0.5 ms.

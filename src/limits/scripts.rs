@@ -12,30 +12,56 @@ pub const SCRIPTS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of the code of all libraries of functions, for the same reason.
 pub const LIBRARIES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Work of one script: about a second on a usual machine. Other commands wait for it, on every replica
-/// alike, and again while the log is replayed.
-pub const SCRIPT_WORK_MAX: u64 = 200_000_000;
+/// Default of `script-max-work`. A unit is about a nanosecond of Redis' time, with a margin: what Redis finishes
+/// in 10 s finishes here. `perf/script-work` measures that.
+pub const SCRIPT_WORK_DEFAULT: u64 = 20_000_000_000;
 
-/// Work of compiling a script, the same everywhere: far more than any that was written by hand takes.
-pub const SCRIPT_COMPILE_WORK_MAX: u64 = 200_000_000;
+/// Default of `script-max-memory`, garbage included: 50 MB of JSON decode to 1.6 GB at worst.
+pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
 
-/// Bytes of Lua's memory in one script, garbage included: room for the largest values that scripts
-/// take apart.
-pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Largest `script-max-memory`: the allocator's offsets have 32 bits.
+pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;
+
+/// Work of compiling a script or loading a library: more than the half second that Redis gives `FUNCTION LOAD`.
+pub const SCRIPT_COMPILE_WORK_MAX: u64 = 1_000_000_000;
+
+/// Bytes of a compiled script or a loaded library, and of the Lua memory that is always mapped.
+pub const SCRIPT_IMAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Work between two preemption points of a script: about a millisecond.
+pub const SCRIPT_WORK_SLICE: u64 = 1_000_000;
+
+/// After how many ms a script is preempted for Raft: as long as a turn.
+pub const SCRIPT_PREEMPT_MS: u64 = 2;
+
+/// After how many ms a script suspends the timeouts of requests, and for how long after it was last seen running:
+/// above the longest command that it may call, and above a follower's interval of asking its leader.
+pub const SCRIPT_LONG_MS: u64 = 100;
+pub const SCRIPT_BUSY_MS: u64 = 2000;
+
+/// How long a request waits on a follower before that asks whether the leader runs a long script, in ms.
+pub const SCRIPT_ASK_LEADER_MS: u64 = 1000;
+
+/// The most that scripts extend the timeout of a batch whose fate is unknown, in ms: it blocks its node's writes.
+pub const SCRIPT_LOST_GRACE_MS_MAX: u64 = 120_000;
+
+/// Bytes of the longest argument whose subscribers are counted before a script runs. Longer ones are payloads.
+pub const SCRIPT_CHANNEL_BYTES_MAX: usize = 4096;
 
 /// Bytes of Lua's memory that are kept between scripts: few need more, and those pay for it.
 pub const SCRIPT_IDLE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of a script's text: the largest of known applications have 40 KB.
-pub const SCRIPT_SOURCE_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of a script's text: the largest of known applications have 40 KB; generated ones carry data.
+pub const SCRIPT_SOURCE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes of compiled scripts that are kept, of some 50 KB each at least; one that is gone is compiled
 /// again, in some 0.1 ms.
 pub const SCRIPT_IMAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Bytes of a script's reply, and of the arguments of one command that it calls: it can name a large
-/// value many times over.
-pub const SCRIPT_REPLY_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// value many times over. The limit is twice `script-max-memory`, within these bounds.
+pub const SCRIPT_REPLY_BYTES_MIN: usize = 128 * 1024 * 1024;
+pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Replies within replies that a script may return: it can put a table into itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;

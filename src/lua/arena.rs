@@ -7,11 +7,14 @@
 //!
 //! Small blocks have a list of free ones for each size, and are cut from pages; a larger one is a row
 //! of pages, the first that is long enough. Pages of small blocks are never given back.
+//!
+//! An image fits the first [`PAGES`] pages. A script that needs more has them mapped on demand, and their
+//! bitmap lies outside the region, so that it is not copied with each image.
 
 use std::ffi::c_void;
 use std::ptr::NonNull;
 
-use crate::limits::{SCRIPT_IDLE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX};
+use crate::limits::{SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX};
 use crate::resp::Error;
 
 use super::ledger;
@@ -19,7 +22,8 @@ use super::ledger;
 /// 64 GiB: far above what is loaded low, far below what the kernel places high.
 pub const BASE: usize = 0x10_0000_0000;
 const PAGE: usize = 4096;
-const PAGES: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
+const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
+const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
 
 /// Sizes of small blocks: steps of 16 bytes up to 512, then four in each doubling.
 const FINE: usize = 512 / 16;
@@ -30,6 +34,69 @@ const SMALL_MAX: usize = PAGE;
 const CUT_PAGES: usize = 4;
 
 const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
+const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE <= u32::MAX as usize);
+
+/// The pages after the first [`PAGES`]. None is in use or mapped between scripts.
+struct Extension {
+    pages_mapped: usize,
+    /// Continues [`Header::pages`].
+    pages: [u64; (PAGES_MAX - PAGES) / 64],
+}
+
+static mut EXTENSION: Extension = Extension {
+    pages_mapped: 0,
+    pages: [0; _],
+};
+
+fn extension<'e>() -> &'e mut Extension {
+    // SAFETY: only the holder of the engine's lock gets here, and keeps no reference.
+    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSION) }
+}
+
+impl Extension {
+    /// Maps the region up to page `end`.
+    #[cold]
+    fn grow(&mut self, end: usize) {
+        let pages = end.next_multiple_of(PAGES).min(PAGES_MAX) - PAGES;
+        let bytes = (pages - self.pages_mapped) * PAGE;
+        if map(BASE + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
+            // Other replicas go on, so failing the script here would diverge from them.
+            tracing::error!(
+                "out of memory: cannot map {} bytes for a script; raise this process' address \
+                 space or overcommit limit",
+                (PAGES + pages) * PAGE
+            );
+            std::process::abort();
+        }
+        self.pages_mapped = pages;
+    }
+
+    fn release(&mut self) {
+        let pages = std::mem::take(&mut self.pages_mapped);
+        if pages > 0 {
+            self.pages[..pages / 64].fill(0);
+            let start = std::ptr::with_exposed_provenance_mut(BASE + PAGES * PAGE);
+            // SAFETY: `grow` mapped it, and no image refers to it.
+            unsafe { libc::munmap(start, pages * PAGE) };
+        }
+    }
+}
+
+/// Maps zeroed memory at exactly this address. `None` if it is taken, or the kernel refuses.
+fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
+    let address = std::ptr::with_exposed_provenance_mut::<c_void>(address);
+    let flags =
+        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    // SAFETY: with MAP_FIXED_NOREPLACE nothing that is there is touched.
+    let found = unsafe { libc::mmap(address, bytes, access, flags, -1, 0) };
+    // An old kernel takes the address for a hint.
+    if found != address && found != libc::MAP_FAILED {
+        // SAFETY: it was mapped just now, and nobody has seen it.
+        unsafe { libc::munmap(found, bytes) };
+    }
+    NonNull::new(found).filter(|_| found == address)
+}
 
 /// At the beginning of the region. Places are counted in bytes from there; 0 is none.
 #[repr(C)]
@@ -62,35 +129,13 @@ impl Arena {
     /// # Errors
     /// Where its address is taken.
     pub fn map() -> Result<Arena, Error> {
-        let address = std::ptr::with_exposed_provenance_mut::<c_void>(BASE);
-        // SAFETY: with MAP_FIXED_NOREPLACE nothing that is there is touched.
-        let found = unsafe {
-            libc::mmap(
-                address,
-                SCRIPT_MEMORY_BYTES_MAX,
-                libc::PROT_READ | libc::PROT_WRITE,
-                libc::MAP_PRIVATE
-                    | libc::MAP_ANONYMOUS
-                    | libc::MAP_NORESERVE
-                    | libc::MAP_FIXED_NOREPLACE,
-                -1,
-                0,
-            )
-        };
-        // An old kernel takes the address for a wish.
-        match NonNull::new(found.cast::<Header>()) {
-            Some(header) if found == address => Ok(Arena(header)),
-            _ => {
-                if found != libc::MAP_FAILED {
-                    // SAFETY: it was mapped just now, and nobody has seen it.
-                    unsafe { libc::munmap(found, SCRIPT_MEMORY_BYTES_MAX) };
-                }
-                Err(Error::new(format!(
-                    "ERR scripts cannot run in this process: the address {BASE:#x} of their memory \
-                     is taken"
-                )))
-            }
-        }
+        let region = map(BASE, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
+            Error::new(format!(
+                "ERR scripts cannot run in this process: the address {BASE:#x} of their memory is \
+                 taken"
+            ))
+        })?;
+        Ok(Arena(region.cast()))
     }
 
     fn header(&mut self) -> &mut Header {
@@ -132,7 +177,7 @@ impl Arena {
             std::ptr::copy_nonoverlapping(copy.as_ptr(), start, copy.len());
         }
         let header = self.header();
-        header.pages_max = (bytes / PAGE).min(PAGES) as u32;
+        header.pages_max = (bytes / PAGE).min(PAGES_MAX) as u32;
         header.pages_touched = touched;
     }
 
@@ -147,6 +192,8 @@ impl Arena {
         if touched <= SCRIPT_IDLE_BYTES_MAX {
             return;
         }
+        extension().release();
+        let touched = touched.min(SCRIPT_IMAGE_BYTES_MAX);
         self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE) as u32;
         // SAFETY: within the region; nobody reads it before a copy is put back, and what lies behind
         // that is written first.
@@ -229,51 +276,60 @@ impl Header {
         Some(())
     }
 
-    fn is_used(&self, page: usize) -> bool {
-        self.pages[page / 64] >> (page % 64) & 1 == 1
+    /// The word of the bitmap that has this page.
+    fn bits(&mut self, page: usize) -> &mut u64 {
+        match page.checked_sub(PAGES) {
+            None => &mut self.pages[page / 64],
+            Some(page) => &mut extension().pages[page / 64],
+        }
     }
 
     fn set_used(&mut self, first: usize, count: usize, used: bool) {
-        for page in first..first + count {
+        let end = first + count;
+        if used && end > PAGES + extension().pages_mapped {
+            extension().grow(end);
+        }
+        for page in first..end {
             let bit = 1 << (page % 64);
             match used {
-                true => self.pages[page / 64] |= bit,
-                false => self.pages[page / 64] &= !bit,
+                true => *self.bits(page) |= bit,
+                false => *self.bits(page) &= !bit,
             }
         }
         if used {
-            self.pages_touched = self.pages_touched.max((first + count) as u32);
+            self.pages_touched = self.pages_touched.max(end as u32);
         } else {
             self.pages_full = self.pages_full.min(first as u32);
         }
     }
 
-    /// The first page from `from` on that is in use, or is not.
-    fn seek(&self, from: usize, used: bool) -> usize {
+    /// The first page of `from..end` that is in use, or is not; `end` if there is none.
+    fn seek(&mut self, from: usize, end: usize, used: bool) -> usize {
         let mut page = from;
-        while page < PAGES {
+        while page < end {
             let word = match used {
-                true => self.pages[page / 64],
-                false => !self.pages[page / 64],
+                true => *self.bits(page),
+                false => !*self.bits(page),
             };
             match word >> (page % 64) {
                 0 => page = (page / 64 + 1) * 64,
-                word => return page + word.trailing_zeros() as usize,
+                word => return end.min(page + word.trailing_zeros() as usize),
             }
         }
-        PAGES
+        end
     }
 
     fn take_pages(&mut self, count: usize) -> Option<usize> {
-        let mut first = self.seek(self.pages_full as usize, false);
+        let mut first = self.seek(self.pages_full as usize, PAGES_MAX, false);
         self.pages_full = first as u32;
         while first + count <= self.pages_max as usize {
-            let end = self.seek(first, true);
-            if end - first >= count {
+            let end = self.seek(first, first + count, true);
+            if end == first + count {
                 self.set_used(first, count, true);
                 return Some(first);
             }
-            first = self.seek(end, false);
+            ledger::spend(ledger::version().costs().hole);
+            first = self.seek(end, PAGES_MAX, false);
         }
         None
     }
@@ -311,7 +367,7 @@ impl Header {
             return true;
         }
         let has_room = first + new <= self.pages_max as usize
-            && (first + old..first + new).all(|page| !self.is_used(page));
+            && self.seek(first + old, first + new, true) == first + new;
         if has_room {
             self.set_used(first + old, new - old, true);
         }
@@ -341,7 +397,8 @@ pub unsafe extern "C" fn allocate(
     }
     if new > old {
         // More than the copying: what is made is looked at again when garbage is collected.
-        ledger::spend(8 + new as u64 / 16);
+        ledger::spend(ledger::version().costs().allocation);
+        ledger::spend_bytes(new);
     }
     if old > 0 && header.resize(place, old, new) {
         return block;

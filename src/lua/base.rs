@@ -1,10 +1,9 @@
 //! Functions of Lua's base library that are ours: those that Redis has otherwise, and those that could
 //! do harm.
 
-use crate::limits::SCRIPT_SOURCE_BYTES_MAX;
-
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua, MULTIPLE};
+use super::ledger;
 use super::setup::is_locked;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
@@ -15,6 +14,17 @@ pub const FUNCTIONS: [(&str, Function); 6] = [
     ("pcall", pcall),
     ("setmetatable", set_metatable),
 ];
+
+/// The table `os`.
+pub const OS: [(&str, Function); 1] = [("clock", clock)];
+
+/// Seconds since the script began, with a unit of work taken for a nanosecond: the same on every replica.
+extern "C-unwind" fn clock(lua: Lua) -> i32 {
+    // As long as the system call that it stands for.
+    ledger::spend(100);
+    lua.push_number(ledger::spent() as f64 / 1e9);
+    1
+}
 
 /// An error of Redis' own is a table; who calls `pcall` sees its text, as before Redis 7.
 extern "C-unwind" fn pcall(lua: Lua) -> i32 {
@@ -129,7 +139,7 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
             }
         }
         let piece = lua.bytes(-1).unwrap_or_default();
-        if piece.is_empty() || text.len() > SCRIPT_SOURCE_BYTES_MAX {
+        if piece.is_empty() || text.len() > ledger::version().source_bytes_max() {
             break;
         }
         text.put(piece);
@@ -145,7 +155,7 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
 /// itself does not hold on to the name (CVE-2025-49844).
 fn compile(lua: Lua) -> i32 {
     let source = lua.bytes(1).unwrap_or_default();
-    if source.len() > SCRIPT_SOURCE_BYTES_MAX {
+    if source.len() > ledger::version().source_bytes_max() {
         lua.push_nil();
         lua.push_bytes(b"chunk is too long");
         return 2;

@@ -5,12 +5,12 @@ use hashbrown::{Equivalent, HashMap};
 
 use crate::limits::SCRIPT_IMAGES_BYTES_MAX;
 
-use super::engine::Image;
+use super::engine::{Base, Image};
 
 /// What an image was made of.
 #[derive(Clone, Copy)]
 pub struct Key<'k> {
-    pub is_library: bool,
+    pub base: Base,
     /// A library's name, or the SHA-1 of a script.
     pub name: &'k [u8],
     /// The text of a library, which may be replaced by another of its name. A script has its text in
@@ -20,25 +20,25 @@ pub struct Key<'k> {
 
 #[derive(PartialEq, Eq)]
 struct Name {
-    is_library: bool,
+    base: Base,
     name: Box<[u8]>,
 }
 
 impl std::hash::Hash for Name {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        (self.is_library, &*self.name).hash(state);
+        (self.base, &*self.name).hash(state);
     }
 }
 
 impl std::hash::Hash for Key<'_> {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        (self.is_library, self.name).hash(state);
+        (self.base, self.name).hash(state);
     }
 }
 
 impl Equivalent<Name> for Key<'_> {
     fn equivalent(&self, name: &Name) -> bool {
-        self.is_library == name.is_library && *self.name == *name.name
+        self.base == name.base && *self.name == *name.name
     }
 }
 
@@ -74,7 +74,7 @@ impl Cache {
     /// Takes an image in. Others go for it where there are too many.
     pub fn put(&mut self, key: Key<'_>, image: Image) -> &Image {
         let name = Name {
-            is_library: key.is_library,
+            base: key.base,
             name: key.name.into(),
         };
         let slot = Slot {
@@ -90,7 +90,7 @@ impl Cache {
             let oldest = self.images.iter().min_by_key(|(_, slot)| slot.used_at);
             let Some((name, _)) = oldest else { break };
             let oldest = Key {
-                is_library: name.is_library,
+                base: name.base,
                 name: &name.name.clone(),
                 source: &[],
             };

@@ -2,17 +2,20 @@
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::time::{Duration, Instant};
 
-use crate::limits::{SCRIPT_COMPILE_WORK_MAX, SCRIPT_MEMORY_BYTES_MAX};
+use crate::limits::SCRIPT_IMAGE_BYTES_MAX;
 use crate::resp::{Error, Protocol, Reply};
+use crate::rt::preempt;
 
 use super::arena::{Arena, allocate};
 use super::cache::{Cache, Key};
 use super::errors::{self, Failure};
 use super::ffi::{GLOBALS, Lua, MULTIPLE, Unprotected};
-use super::interface::{Input, Server};
+use super::interface::{Input, Library, Server};
 use super::run::{self, Run, enter};
+use super::version::Version;
 use super::{ledger, reply, setup};
 
 /// Where things are on the stack of each image.
@@ -37,11 +40,23 @@ pub struct Image {
 // SAFETY: a `Lua` is an address in the region, used under the engine's lock.
 unsafe impl Send for Image {}
 
+/// Names the image that a script or a library is compiled onto.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Base {
+    pub version: Version,
+    pub is_library: bool,
+}
+
+/// A library's engine version and source, and what loading it gave.
+type Loaded = (Version, Box<[u8]>, Result<Library, Error>);
+
 pub struct Engine {
     arena: Arena,
-    /// What scripts begin with, and libraries.
-    bases: [Image; 2],
+    /// Made on first use.
+    bases: Vec<(Base, Image)>,
     cache: Cache,
+    /// The library that was loaded last, with the result: every shard loads the same one.
+    pub last_loaded: Option<Loaded>,
 }
 
 static ENGINE: Mutex<Option<Engine>> = Mutex::new(None);
@@ -66,8 +81,7 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     if IS_RUNNING.get() {
         return Err(Error::fixed("ERR a script cannot run scripts"));
     }
-    // Whatever a panic left behind is overwritten by the next image.
-    let mut engine = ENGINE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut engine = lock();
     IS_RUNNING.set(true);
     let running = Running;
     let engine = match &mut *engine {
@@ -85,23 +99,54 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     }
 }
 
+/// Whatever a panic left behind is overwritten by the next image.
+fn lock() -> MutexGuard<'static, Option<Engine>> {
+    /// After this long the holder runs a long script.
+    const SPIN: Duration = Duration::from_millis(1);
+    if !preempt::is_preemptible() {
+        return ENGINE.lock().unwrap_or_else(PoisonError::into_inner);
+    }
+    let mut since = None;
+    loop {
+        match ENGINE.try_lock() {
+            Ok(engine) => return engine,
+            Err(TryLockError::Poisoned(poisoned)) => return poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => {}
+        }
+        if since.get_or_insert_with(Instant::now).elapsed() < SPIN {
+            std::thread::yield_now();
+        } else {
+            preempt::point();
+            std::thread::sleep(SPIN);
+        }
+    }
+}
+
 impl Engine {
     fn new() -> Result<Engine, Error> {
-        let mut arena = Arena::map()?;
-        let mut base = |is_library| {
-            arena.clear();
-            ledger::open(u64::MAX);
+        Ok(Engine {
+            arena: Arena::map()?,
+            bases: Vec::new(),
+            cache: Cache::default(),
+            last_loaded: None,
+        })
+    }
+
+    /// Puts a base image into the arena.
+    fn restore(&mut self, base: Base) -> Result<Lua, Error> {
+        let known = self.bases.iter().position(|(known, _)| *known == base);
+        if known.is_none() {
+            self.arena.clear();
+            ledger::open(u64::MAX, base.version);
             // SAFETY: the arena's allocator, in a region that stays.
             let lua = unsafe { Lua::new(allocate) };
             let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
-            setup::prepare(lua, is_library)?;
-            finish(lua, &mut arena)
-        };
-        Ok(Engine {
-            bases: [base(false)?, base(true)?],
-            arena,
-            cache: Cache::default(),
-        })
+            setup::prepare(lua, base.is_library)?;
+            self.bases.push((base, finish(lua, &mut self.arena)?));
+        }
+        let (_, image) = &self.bases[known.unwrap_or(self.bases.len() - 1)];
+        self.arena.restore(&image.bytes, SCRIPT_IMAGE_BYTES_MAX);
+        Ok(image.lua)
     }
 
     /// Makes an image: `add` puts onto the base's stack what belongs there.
@@ -110,20 +155,18 @@ impl Engine {
     /// Those of `add`, or where that took too much.
     pub fn make<R>(
         &mut self,
-        is_library: bool,
+        base: Base,
         add: impl FnOnce(Lua) -> Result<R, Error>,
     ) -> Result<(Image, R), Error> {
-        let base = &self.bases[usize::from(is_library)];
-        let lua = base.lua;
-        self.arena.restore(&base.bytes, SCRIPT_MEMORY_BYTES_MAX);
-        ledger::open(SCRIPT_COMPILE_WORK_MAX);
+        let lua = self.restore(base)?;
+        ledger::open(base.version.compile_work_max(), base.version);
         lua.set_hook(ledger::hook, ledger::HOOK_INSTRUCTIONS);
         let added = add(lua);
         let is_spent = ledger::is_spent();
         ledger::close();
         match added {
             _ if self.arena.is_full() => Err(errors::MEMORY),
-            Err(_) if is_spent && !is_library => Err(errors::WORK),
+            Err(_) if is_spent && !base.is_library => Err(errors::WORK),
             Err(error) => Err(error),
             Ok(added) => Ok((finish(lua, &mut self.arena)?, added)),
         }
@@ -142,7 +185,7 @@ impl Engine {
         add: impl FnOnce(Lua) -> Result<(), Error>,
     ) -> Result<Reply<'static>, Error> {
         if self.cache.get(key).is_none() {
-            let (image, ()) = self.make(key.is_library, add)?;
+            let (image, ()) = self.make(key.base, add)?;
             self.cache.put(key, image);
         }
         let Some(image) = self.cache.get(key) else {
@@ -150,7 +193,7 @@ impl Engine {
         };
         let lua = image.lua;
         self.arena.restore(&image.bytes, input.limits.memory_bytes);
-        ledger::open(input.limits.work);
+        ledger::open(input.limits.work, input.limits.version);
         lua.set_hook(ledger::hook, ledger::HOOK_INSTRUCTIONS);
         let mut run = Run {
             server,
@@ -158,6 +201,7 @@ impl Engine {
             name,
             protocol: Protocol::Resp2,
             seed: input.seed,
+            calls: 0,
             arguments: Vec::new(),
             spans: Vec::new(),
             reply: Reply::Null,
@@ -175,13 +219,13 @@ impl Engine {
         let is_spent = ledger::is_spent();
         ledger::close();
         if self.arena.is_full() {
-            Err(errors::MEMORY)
+            Err(errors::out_of_memory(&input.limits))
         } else if is_spent {
-            Err(errors::WORK)
+            Err(errors::out_of_work(&input.limits))
         } else if failed {
             Err(Failure::read(lua, lua.top()).reply(name))
         } else {
-            Ok(reply::read(lua, lua.top(), protocol, input.protocol))
+            Ok(reply::read(lua, lua.top(), protocol, input))
         }
     }
 }

@@ -3,14 +3,39 @@
 use crate::resp::{Error, format_double};
 
 use super::ffi::{Kind, Lua};
+use super::interface::Limits;
 use super::reply::push_field;
+use super::version::Version;
 
-/// What a script is told that has done all it may; what it wrote stays.
+/// For the fixed limits: those of engine version 1, and those of compiling.
 pub const WORK: Error = Error::fixed(
     "ERR the script was stopped: it did more work than one script may, do less at a time",
 );
 pub const MEMORY: Error =
     Error::fixed("ERR the script was stopped: it needs more memory than one script may have");
+
+/// The reply of a script that has used up its work.
+pub fn out_of_work(limits: &Limits) -> Error {
+    match limits.version {
+        Version::V1 => WORK,
+        _ => exceeded("script-max-work", limits.work),
+    }
+}
+
+/// The reply of a script that has used up its memory.
+pub fn out_of_memory(limits: &Limits) -> Error {
+    match limits.version {
+        Version::V1 => MEMORY,
+        _ => exceeded("script-max-memory", limits.memory_bytes as u64),
+    }
+}
+
+fn exceeded(setting: &str, value: u64) -> Error {
+    Error::new(format!(
+        "ERR the script was stopped: it exceeded {setting} ({value}). Its earlier writes stay, \
+         they are not rolled back"
+    ))
+}
 
 /// Puts an error on the stack as `redis.pcall` answers it: a table whose field `err` begins with a code.
 pub fn push(lua: Lua, text: &[u8]) {

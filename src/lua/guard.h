@@ -40,10 +40,12 @@
 #include "lfunc.h"
 #include "lgc.h"
 #include "llex.h"
+#include "lmem.h"
 #include "lobject.h"
 #include "lopcodes.h"
 #include "lparser.h"
 #include "lstate.h"
+#include "lstring.h"
 #include "ltable.h"
 #include "lundump.h"
 #include "lzio.h"
@@ -52,18 +54,22 @@
 
 /* As `Ledger` in `ledger.rs`. */
 struct quorate_ledger {
-  long long left;     /* work that may still be done */
+  long long left;     /* work that is left of the current slice */
   lua_State *current; /* the coroutine that called Lua's API last: the one that runs */
   double (*functions[12])(double);
   double (*pow)(double, double);
   double (*atan2)(double, double);
+  int (*refill)(void); /* begins the next slice; 0 if there is none */
+  unsigned int (*hash)(const char *, size_t); /* of long strings; NULL: Lua's own */
+  unsigned int byte_shifts[2];
+  unsigned int coroutine_work;
 };
 
 __attribute__((weak)) struct quorate_ledger quorate_lua_ledger;
 
 __attribute__((noinline, cold, unused)) static void quorate_stop_soon (void) {
   lua_State *L = quorate_lua_ledger.current;
-  if (L != NULL) L->hookcount = 1;
+  if (!quorate_lua_ledger.refill() && L != NULL) L->hookcount = 1;
 }
 
 __attribute__((unused)) static inline int quorate_count (long long work) {
@@ -73,7 +79,7 @@ __attribute__((unused)) static inline int quorate_count (long long work) {
 
 /* For an error of this kind Lua allocates nothing, and calls no handler. */
 __attribute__((noinline, cold, unused)) static void quorate_stop (lua_State *L) {
-  if (L->errorJmp != NULL) luaD_throw(L, LUA_ERRMEM);
+  if (!quorate_lua_ledger.refill() && L->errorJmp != NULL) luaD_throw(L, LUA_ERRMEM);
 }
 
 __attribute__((unused)) static inline void quorate_lock (lua_State *L) {
@@ -166,14 +172,17 @@ __attribute__((unused)) static inline int quorate_read (lua_State *L) {
 
 /* A coroutine has a count of instructions of its own, and could end before it is full. */
 #undef luai_userstatethread
-#define luai_userstatethread(L, L1) ((void)quorate_count(1000))
+#define luai_userstatethread(L, L1) ((void)quorate_count(quorate_lua_ledger.coroutine_work))
 
 /*
 ** Long strings
 */
 
+#define quorate_cached_bytes (256 * 1024)
+
 __attribute__((unused)) static inline void quorate_count_bytes (size_t bytes) {
-  if (bytes >= 16) quorate_count((long long)(bytes / 16));
+  if (bytes >= 16)
+    quorate_count((long long)(bytes >> quorate_lua_ledger.byte_shifts[bytes > quorate_cached_bytes]));
 }
 
 __attribute__((unused)) static inline void *quorate_copy (void *to, const void *from, size_t bytes) {
@@ -205,6 +214,47 @@ __attribute__((unused)) static inline size_t quorate_span (const char *text, con
 }
 #undef strcspn
 #define strcspn(text, ends) quorate_span(text, ends)
+
+/* Lua hashes at most 31 bytes of a string, so long keys that differ in a few digits collide, and a
+   million of them take hours. Strings of 32 bytes or more are interned here, by a hash of all bytes. */
+__attribute__((noinline, unused)) static TString *quorate_intern (lua_State *L, const char *text,
+                                                                  size_t bytes) {
+  global_State *state = G(L);
+  stringtable *strings = &state->strt;
+  unsigned int hash = quorate_lua_ledger.hash(text, bytes);
+  GCObject **chain = &strings->hash[lmod(hash, strings->size)];
+  GCObject *item;
+  TString *made;
+  quorate_count_bytes(bytes);
+  for (item = *chain; item != NULL; item = item->gch.next) {
+    TString *known = rawgco2ts(item);
+    if (known->tsv.hash != hash || known->tsv.len != bytes) continue;
+    if (memcmp(getstr(known), text, bytes) != 0) continue;
+    /* Unreachable, but not swept yet: it lives again. */
+    if (isdead(state, item)) changewhite(item);
+    return known;
+  }
+  /* Allocating does not collect garbage, so the chain stays as it is. */
+  made = (TString *)luaM_malloc(L, sizeof(TString) + bytes + 1);
+  *((char *)memcpy(made + 1, text, bytes) + bytes) = '\0';
+  made->tsv.next = *chain;
+  made->tsv.tt = LUA_TSTRING;
+  made->tsv.marked = luaC_white(state);
+  made->tsv.reserved = 0;
+  made->tsv.hash = hash;
+  made->tsv.len = bytes;
+  *chain = obj2gco(made);
+  if (++strings->nuse > (lu_int32)strings->size) luaS_resize(L, 2 * strings->size);
+  return made;
+}
+
+#define luaS_newlstr quorate_paste(quorate_string, lstring_c)
+TString *quorate_string (lua_State *L, const char *text, size_t bytes);
+__attribute__((unused)) static inline TString *quorate_stringlstring_c (lua_State *L, const char *text,
+                                                                        size_t bytes) {
+  if (bytes >= 32 && quorate_lua_ledger.hash != NULL) return quorate_intern(L, text, bytes);
+  return quorate_string(L, text, bytes);
+}
 
 /* By bytes, whatever the locale. */
 __attribute__((unused)) static int quorate_order (const char *a, const char *b) {

@@ -1,7 +1,12 @@
 //! What a script is given, and what it asks for.
 
-use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_WORK_MAX};
+use crate::limits::{
+    SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_REPLY_BYTES_MAX, SCRIPT_REPLY_BYTES_MIN,
+    SCRIPT_WORK_DEFAULT,
+};
 use crate::resp::{Args, Error, Protocol, Reply};
+
+use super::version::Version;
 
 /// What a script asks of the server that runs it. Scripts that it runs itself are refused: one runs
 /// at a time.
@@ -12,7 +17,7 @@ pub trait Server {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static>;
 
     /// Work that the last call took and its reply does not tell: elements that the command went through,
-    /// say, one unit for some 5 ns. The same on all replicas. A script that calls such a command in a
+    /// say. The same on all replicas. A script that calls such a command in a
     /// loop ends by it.
     fn work(&mut self) -> u64 {
         0
@@ -31,17 +36,34 @@ pub trait Server {
 /// What stops a script, the same on each replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Work: about one for each instruction, more for what takes longer.
+    /// The engine version, which defines what work and memory are used.
+    pub version: Version,
     pub work: u64,
     /// Bytes of Lua's memory, garbage included.
     pub memory_bytes: usize,
 }
 
+impl Limits {
+    /// The limits at cluster version 1, which has no settings for them.
+    pub const V1: Limits = Limits {
+        version: Version::V1,
+        work: 200_000_000,
+        memory_bytes: 64 * 1024 * 1024,
+    };
+
+    /// Bytes of the script's reply, and of the arguments of one call.
+    pub(super) fn reply_bytes(&self) -> usize {
+        let bytes = self.memory_bytes.saturating_mul(2);
+        bytes.clamp(SCRIPT_REPLY_BYTES_MIN, SCRIPT_REPLY_BYTES_MAX)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Limits {
-            work: SCRIPT_WORK_MAX,
-            memory_bytes: SCRIPT_MEMORY_BYTES_MAX,
+            version: Version::default(),
+            work: SCRIPT_WORK_DEFAULT,
+            memory_bytes: SCRIPT_MEMORY_BYTES_DEFAULT,
         }
     }
 }

@@ -47,7 +47,7 @@ pub fn push_loader(lua: Lua) {
     lua.push_function(register, FLAGS + 1);
     lua.raw_set(-3);
     super::setup::refuse_unknown(lua);
-    lua.set_field(-2, c"redis");
+    super::setup::set_api(lua, lua.top() - 1);
     super::setup::refuse_unknown(lua);
 }
 

@@ -8,6 +8,7 @@
 //!
 //! Not done here: what a command does, and where scripts and libraries are kept.
 
+mod activity;
 mod arena;
 mod base;
 mod bits;
@@ -33,26 +34,31 @@ mod shebang;
 #[cfg(test)]
 mod tests;
 mod text;
+mod version;
 
-use crate::limits::SCRIPT_SOURCE_BYTES_MAX;
 use crate::resp::{Error, Reply};
 
+pub use activity::{is_busy, warn_after_ms};
 use cache::Key;
-use engine::place;
+use engine::{Base, place};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
+pub use version::Version;
 
-/// Changes whenever a script may give another result, or stop at another place, than before: with the
-/// set-up, the allocator, the costs of work, or Lua itself. Replicas of one log must have the same.
-pub const ENGINE_VERSION: u32 = 1;
+fn base(version: Version, is_library: bool) -> Base {
+    Base {
+        version,
+        is_library,
+    }
+}
 
 /// Checks the first line and the syntax of a script.
 ///
 /// # Errors
 /// As Redis gives them: `ERR Error compiling script (new function): user_script:1: ..`.
-pub fn check(source: &[u8]) -> Result<ScriptFlags, Error> {
+pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::of_script(source)?;
-    engine::with(|engine| engine.make(false, |lua| compile(lua, body)))?;
+    engine::with(|engine| engine.make(base(version, false), |lua| compile(lua, body)))?;
     Ok(flags)
 }
 
@@ -60,7 +66,7 @@ pub fn check(source: &[u8]) -> Result<ScriptFlags, Error> {
 /// kept, and errors name it.
 pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server) -> Reply<'static> {
     let key = Key {
-        is_library: false,
+        base: base(input.limits.version, false),
         name: sha.as_bytes(),
         source: &[],
     };
@@ -73,8 +79,19 @@ pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server)
 ///
 /// # Errors
 /// As Redis gives them.
-pub fn load_library(source: &[u8]) -> Result<Library, Error> {
-    engine::with(|engine| engine.make(true, |lua| load(lua, source))).map(|(_, library)| library)
+pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
+    engine::with(|engine| {
+        if let Some((known_version, known, loaded)) = &engine.last_loaded
+            && (*known_version, &**known) == (version, source)
+        {
+            return loaded.clone();
+        }
+        let made = engine.make(base(version, true), |lua| load(lua, source));
+        let loaded = made.map(|(_, library)| library);
+        let is_kept = source.len() <= version.source_bytes_max();
+        engine.last_loaded = is_kept.then(|| (version, source.into(), loaded.clone()));
+        loaded
+    })
 }
 
 /// Calls a function of a library, whose `source` has been through [`load_library`].
@@ -86,7 +103,7 @@ pub fn call_function(
     server: &mut dyn Server,
 ) -> Reply<'static> {
     let key = Key {
-        is_library: true,
+        base: base(input.limits.version, true),
         name: library.as_bytes(),
         source,
     };
@@ -115,10 +132,11 @@ fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
 }
 
 fn check_length(source: &[u8]) -> Result<(), Error> {
-    match source.len() <= SCRIPT_SOURCE_BYTES_MAX {
+    let bytes_max = ledger::version().source_bytes_max();
+    match source.len() <= bytes_max {
         true => Ok(()),
         false => Err(Error::new(format!(
-            "ERR a script may have {SCRIPT_SOURCE_BYTES_MAX} bytes, this one has {}",
+            "ERR a script may have {bytes_max} bytes, this one has {}",
             source.len()
         ))),
     }

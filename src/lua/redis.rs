@@ -2,21 +2,19 @@
 
 use sha1::{Digest, Sha1};
 
-use crate::limits::SCRIPT_REPLY_BYTES_MAX;
 use crate::resp::{Args, Error, Protocol, Reply, Span, format_double};
 
 use super::errors::{push as push_error, raise};
 use super::ffi::{Function, Kind, Lua};
-use super::ledger;
 use super::reply;
 use super::run::{self, Run};
-
-/// The version of Redis that scripts are told.
-const VERSION: &str = "7.2.0";
-const VERSION_NUMBER: f64 = 0x7_02_00 as f64;
+use super::{activity, ledger};
 
 /// Work of a call, whatever it does: about what it takes to get there and back.
 const CALL_WORK: u64 = 500;
+
+/// A command may take far longer than it is charged for.
+const CALLS_PER_CHECKPOINT: u64 = 8;
 
 /// What scripts and functions have.
 pub const FUNCTIONS: [(&str, Function); 8] = [
@@ -56,8 +54,9 @@ const LEVELS: [(&str, f64); 4] = [
 pub fn add_loading(lua: Lua) {
     super::setup::add(lua, &[("log", log)]);
     add_numbers(lua, &LEVELS);
-    add_numbers(lua, &[("REDIS_VERSION_NUM", VERSION_NUMBER)]);
-    lua.push_bytes(VERSION.as_bytes());
+    let (version, number) = ledger::version().redis_version();
+    add_numbers(lua, &[("REDIS_VERSION_NUM", number.into())]);
+    lua.push_bytes(version.as_bytes());
     lua.set_field(-2, c"REDIS_VERSION");
 }
 
@@ -100,7 +99,7 @@ fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
             Kind::Number => put_number(&mut run.arguments, lua.number(index)),
             Kind::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
-                if start + bytes.len() > SCRIPT_REPLY_BYTES_MAX {
+                if start + bytes.len() > run.input.limits.reply_bytes() {
                     return Err("ERR the arguments of this command are too long");
                 }
                 run.arguments.extend_from_slice(bytes);
@@ -146,6 +145,10 @@ fn call_server(lua: Lua) -> bool {
         .server
         .call(Args::new(&run.arguments, &run.spans), run.protocol);
     ledger::spend(run.server.work());
+    run.calls += 1;
+    if run.calls.is_multiple_of(CALLS_PER_CHECKPOINT) {
+        activity::checkpoint();
+    }
     reply::push(lua, &run.reply, run.protocol);
     let is_error = match &run.reply {
         Reply::Error(_) => true,
@@ -207,7 +210,7 @@ extern "C-unwind" fn log(lua: Lua) -> i32 {
             run.arguments.push(b' ');
         }
         let bytes = lua.bytes(index).unwrap_or_default();
-        if run.arguments.len() + bytes.len() > SCRIPT_REPLY_BYTES_MAX {
+        if run.arguments.len() + bytes.len() > run.input.limits.reply_bytes() {
             break;
         }
         run.arguments.extend_from_slice(bytes);

@@ -1,10 +1,11 @@
 //! Replies to values and values to replies, by Redis' rules.
 
-use crate::limits::{SCRIPT_REPLY_BYTES_MAX, SCRIPT_REPLY_DEPTH_MAX};
+use crate::limits::SCRIPT_REPLY_DEPTH_MAX;
 use crate::resp::{Error, Protocol, Reply, format_double, parse_double, parse_int, reply_line};
 
 use super::engine::place;
 use super::ffi::{Kind, Lua};
+use super::interface::Input;
 use super::number::cut_to_long;
 
 /// Names of fields with a meaning. They lie on the stack of every image, so that a result is read
@@ -31,20 +32,20 @@ pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
     lua.kind(-1)
 }
 
-/// The reply that a script's result stands for. `script` is what `redis.setresp` said, `client` what
-/// the reply is written in.
-pub fn read(lua: Lua, index: i32, script: Protocol, client: Protocol) -> Reply<'static> {
+/// The reply that a script's result stands for. `script` is what `redis.setresp` said.
+pub fn read(lua: Lua, index: i32, script: Protocol, input: &Input<'_>) -> Reply<'static> {
+    let bytes_max = input.limits.reply_bytes();
     let mut reader = Reader {
         lua,
         script,
-        client,
-        bytes_left: SCRIPT_REPLY_BYTES_MAX,
+        client: input.protocol,
+        bytes_left: bytes_max,
     };
     lua.set_top(index);
     match reader.take(SCRIPT_REPLY_DEPTH_MAX) {
         Some(reply) => reply,
         None => Error::new(format!(
-            "ERR the script's reply has more than {SCRIPT_REPLY_BYTES_MAX} bytes"
+            "ERR the script's reply has more than {bytes_max} bytes"
         ))
         .into(),
     }

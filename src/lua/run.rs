@@ -17,6 +17,8 @@ pub struct Run<'r> {
     pub protocol: Protocol,
     /// Of `math.random`.
     pub seed: u64,
+    /// Commands that it has called.
+    pub calls: u64,
     /// The arguments of the command that is called.
     pub arguments: Vec<u8>,
     pub spans: Vec<Span>,

@@ -6,7 +6,10 @@ use super::ffi::{
     Function, GLOBALS, Kind, Lua, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
 };
 use super::reply::FIELDS;
-use super::{base, bits, engine, errors, json, library, msgpack, packing, random, redis, text};
+use super::version::Version;
+use super::{
+    base, bits, engine, errors, json, ledger, library, msgpack, packing, random, redis, text,
+};
 
 /// Globals that scripts do not have: what reads files, writes to the terminal, or could have a function
 /// called while garbage is collected.
@@ -127,7 +130,12 @@ fn open_libraries(lua: Lua) {
     lua.new_table(0, 0);
     redis::add_shared(lua);
     add(lua, &redis::FUNCTIONS);
-    lua.set_field(GLOBALS, c"redis");
+    set_api(lua, GLOBALS);
+    if ledger::version() != Version::V1 {
+        lua.new_table(0, 1);
+        add(lua, &base::OS);
+        lua.set_field(GLOBALS, c"os");
+    }
 
     json::new(lua);
     lua.set_field(GLOBALS, c"cjson");
@@ -153,6 +161,15 @@ fn open_libraries(lua: Lua) {
     lua.get_metatable(-1);
     lock(lua);
     lua.pop(2);
+}
+
+/// Pops the table on top of the stack into `globals`, as `redis` and, as Valkey names it, `server`.
+pub fn set_api(lua: Lua, globals: i32) {
+    if ledger::version() != Version::V1 {
+        lua.push_value(-1);
+        lua.set_field(globals, c"server");
+    }
+    lua.set_field(globals, c"redis");
 }
 
 /// Adds functions to the table on top of the stack.

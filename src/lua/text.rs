@@ -37,7 +37,7 @@ fn search(lua: Lua, is_find: bool) -> i32 {
     let is_plain = || lua.is_true(4) || !until_zero(pattern).iter().any(|b| SPECIAL.contains(b));
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
-        ledger::spend_bytes(found.unwrap_or(text.len() - from));
+        ledger::spend_search(found.unwrap_or(text.len() - from));
         // The pattern was looked at byte by byte.
         ledger::spend(pattern.len() as u64);
         match found {

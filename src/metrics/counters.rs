@@ -25,6 +25,10 @@ pub struct Counters {
     pub connections_overfed: u64,
     /// Closed because all together took too much memory (`maxmemory-clients`).
     pub connections_evicted: u64,
+    /// Subscribers that were closed because a message for them was dropped.
+    pub subscribers_disconnected: u64,
+    /// Pub/sub messages that were dropped here: once for each node that they did not reach.
+    pub messages_dropped: u64,
     pub commands_processed: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
@@ -37,6 +41,7 @@ pub struct Counters {
     pub keys_expired: u64,
     /// Fields of hashes that were removed at their expiry.
     pub fields_expired: u64,
+    pub scripts_evicted: u64,
     /// Keys that made room.
     pub keys_evicted: u64,
     pub errors_replied: u64,
@@ -63,6 +68,8 @@ impl Counters {
             connections_overflowed,
             connections_overfed,
             connections_evicted,
+            subscribers_disconnected,
+            messages_dropped,
             commands_processed,
             input_bytes,
             output_bytes,
@@ -72,6 +79,7 @@ impl Counters {
             keyspace_misses,
             keys_expired,
             fields_expired,
+            scripts_evicted,
             keys_evicted,
             errors_replied,
             refused_logins,
@@ -88,6 +96,8 @@ impl Counters {
         self.connections_overflowed += connections_overflowed;
         self.connections_overfed += connections_overfed;
         self.connections_evicted += connections_evicted;
+        self.subscribers_disconnected += subscribers_disconnected;
+        self.messages_dropped += messages_dropped;
         self.commands_processed += commands_processed;
         self.input_bytes += input_bytes;
         self.output_bytes += output_bytes;
@@ -97,6 +107,7 @@ impl Counters {
         self.keyspace_misses += keyspace_misses;
         self.keys_expired += keys_expired;
         self.fields_expired += fields_expired;
+        self.scripts_evicted += scripts_evicted;
         self.keys_evicted += keys_evicted;
         self.errors_replied += errors_replied;
         self.refused_logins += refused_logins;

@@ -55,6 +55,8 @@ const PLAIN: &[Plain] = &[
     ("cpu_user_seconds_total", COUNTER, "Processor time in the process.", |one| one.cpu.user),
     ("pubsub_channels", GAUGE, "Channels that are listened to.", |one| one.stats.listened[0] as f64),
     ("pubsub_patterns", GAUGE, "Patterns that are listened to.", |one| one.stats.listened[1] as f64),
+    ("pubsub_dropped_messages_total", COUNTER, "Pub/sub messages that were dropped.", |one| one.counters.messages_dropped as f64),
+    ("pubsub_gap_disconnections_total", COUNTER, "Subscribers disconnected because they missed a message.", |one| one.counters.subscribers_disconnected as f64),
     ("rdb_last_save_timestamp_seconds", GAUGE, "Unix time of the last checkpoint.", |one| (one.persistence.checkpoint_last_ms / 1000) as f64),
     ("rdb_last_bgsave_status", GAUGE, "Whether the last checkpoint was written.", |one| flag(!one.persistence.checkpoint_last_failed)),
     ("aof_last_write_status", GAUGE, "Whether the log can be written.", |one| flag(one.persistence.log_failure.is_none())),

@@ -231,6 +231,7 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
             counters.connections_overfed,
         )
         .add("evicted_clients", counters.connections_evicted)
+        .add("evicted_scripts", counters.scripts_evicted)
         .add("expired_subkeys", counters.fields_expired)
         .add("expired_keys", counters.keys_expired)
         .add("evicted_keys", counters.keys_evicted)
@@ -242,6 +243,11 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("pubsub_channels", rates.listened[0])
         .add("pubsub_patterns", rates.listened[1])
         .add("pubsubshard_channels", rates.listened[2])
+        .add("pubsub_dropped_messages", counters.messages_dropped)
+        .add(
+            "pubsub_gap_disconnections",
+            counters.subscribers_disconnected,
+        )
         .add("tracking_total_keys", rates.tracked[0])
         .add("tracking_total_items", rates.tracked[1])
         .add("tracking_total_prefixes", rates.tracked[2])

@@ -47,15 +47,11 @@ impl SlowEntry {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SlowLog {
     entries: VecDeque<SlowEntry>,
-    logged: u64,
 }
 
 impl SlowLog {
-    /// Keeps an entry, whose id is made of its number and `core` of `cores`; at most `len_max`
-    /// stay.
-    pub fn push(&mut self, mut entry: SlowEntry, core: usize, cores: usize, len_max: usize) {
-        entry.id = self.logged * cores as u64 + core as u64;
-        self.logged += 1;
+    /// Keeps an entry; at most `len_max` stay.
+    pub fn push(&mut self, entry: SlowEntry, len_max: usize) {
         self.entries.push_front(entry);
         self.entries.truncate(len_max);
     }
@@ -80,17 +76,17 @@ mod tests {
         for us in 0..5 {
             let arguments = SlowEntry::cut(40, (32, 128), |_| &[b'x'; 200]);
             let entry = SlowEntry {
-                id: 0,
+                id: us,
                 time_s: 1,
                 us,
                 arguments,
                 address: String::new(),
                 name: Vec::new(),
             };
-            log.push(entry, 1, 4, 3);
+            log.push(entry, 3);
         }
         let kept: Vec<(u64, u64)> = log.entries().map(|entry| (entry.id, entry.us)).collect();
-        assert_eq!(kept, [(17, 4), (13, 3), (9, 2)]);
+        assert_eq!(kept, [(4, 4), (3, 3), (2, 2)]);
         let arguments = &log.entries().next().unwrap().arguments;
         assert_eq!(arguments.len(), 32);
         assert!(arguments[0].ends_with(b"... (72 more bytes)"));

@@ -79,6 +79,10 @@ pub struct Client {
     pub feed: Option<super::feed::Feed>,
     /// It follows this node, and is sent every change.
     pub replica: Option<super::replicas::Replica>,
+    /// The subscriber counts for its next request, a script.
+    pub(super) census: Option<Box<PendingCensus>>,
+    /// When it first asked a node that had just started for a subscription, on the steady clock.
+    pub(super) first_subscribe_ms: Option<u64>,
     /// Messages that came while a transaction was carried out, as they are to be sent.
     pushed: Vec<u8>,
     /// Replies that are awaited, oldest first.
@@ -95,6 +99,14 @@ pub struct Client {
     versions: u32,
     /// Bytes of replies that came and wait behind an older one, or for their release.
     held_bytes: usize,
+}
+
+/// Subscriber counts that were asked for.
+pub(super) struct PendingCensus {
+    /// Of the question.
+    pub number: u64,
+    /// As the log has them, once all have answered.
+    pub counts: Option<Vec<u8>>,
 }
 
 enum Outstanding {
@@ -360,6 +372,11 @@ impl Client {
         number
     }
 
+    /// Whether subscriber counts were asked for its next request.
+    pub fn has_census(&self) -> bool {
+        self.census.is_some()
+    }
+
     /// Whether a WATCH has not come to its end.
     pub fn awaits_version(&self) -> bool {
         self.versions > 0
@@ -500,101 +517,5 @@ fn take_reply(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replies_leave_in_order() {
-        let mut client = Client::default();
-        let first = client.await_ordered();
-        let second = client.await_remote();
-        client.reply(&Reply::Int(3));
-        client.session.reply_mode = ReplyMode::SkipNext;
-        let muted = client.await_ordered();
-        let last = client.await_ordered();
-        let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-        client.complete(last, true, &mut int(5));
-        client.complete(second, false, &mut int(2));
-        client.complete(muted, true, &mut int(4));
-        assert!(client.out.is_empty() && !client.is_idle());
-        client.complete(first, true, &mut int(1));
-        assert_eq!(client.out, b":1\r\n:2\r\n:3\r\n:5\r\n");
-        assert!(client.is_idle() && !client.has_ordered() && !client.has_remote());
-    }
-
-    /// What is told of changed keys stands behind the replies that may show what they were.
-    #[test]
-    fn a_message_waits_for_older_replies_unless_they_may_never_come() {
-        let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-        let mut client = Client::default();
-        client.push_behind(b"+a\r\n", false);
-        let read = client.await_remote();
-        client.push_behind(b"+b\r\n", false);
-        client.push_behind(b"+c\r\n", true);
-        client.reply(&Reply::Int(2));
-        assert_eq!(client.out, b"+a\r\n+c\r\n");
-        client.complete(read, false, &mut int(1));
-        assert_eq!(client.out, b"+a\r\n+c\r\n:1\r\n+b\r\n+c\r\n:2\r\n");
-        assert!(client.is_idle() && client.held_bytes() == 0);
-        client.out.clear();
-        client.await_remote();
-        client.is_pausing = true;
-        client.push_behind(b"+d\r\n", false);
-        assert_eq!((&client.out[..], client.held_bytes()), (&b"+d\r\n"[..], 0));
-    }
-
-    #[test]
-    fn a_muted_watch_is_not_answered() {
-        let watched = |key: &[u8]| Watched {
-            db: 0,
-            version: 0,
-            key: key.to_vec(),
-        };
-        let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-        let mut client = Client::default();
-        client.session.reply_mode = ReplyMode::SkipNext;
-        let first = client.await_version(watched(b"one"), false);
-        let second = client.await_version(watched(b"two"), true);
-        let loud = client.await_version(watched(b"three"), true);
-        for place in [second, loud, first] {
-            client.complete(place, true, &mut int(7));
-        }
-        assert_eq!(client.out, b"+OK\r\n");
-        assert_eq!(client.session.watched.len(), 3);
-        assert!(client.is_idle() && !client.awaits_version());
-    }
-
-    #[test]
-    fn a_guarded_reply_leaves_once_it_came_and_is_released() {
-        let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-        let error = Error::fixed("ERR no");
-        // Whether it comes first, whether it is the oldest, and the error in its stead.
-        for case in 0..8 {
-            let (first, behind, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
-            let mut client = Client::default();
-            let before = behind.then(|| client.await_ordered());
-            let guarded = client.await_guarded();
-            client.reply(&Reply::Int(9));
-            let why = failed.then_some(&error);
-            if first {
-                client.complete(guarded, true, &mut int(1));
-                assert!(client.out.is_empty());
-                client.release(guarded, why);
-            } else {
-                client.release(guarded, why);
-                assert!(client.out.is_empty());
-                client.complete(guarded, true, &mut int(1));
-            }
-            let mut expected = String::new();
-            if let Some(before) = before {
-                assert!(client.out.is_empty());
-                client.complete(before, true, &mut int(0));
-                expected += ":0\r\n";
-            }
-            expected += if failed { "-ERR no\r\n" } else { ":1\r\n" };
-            assert_eq!(String::from_utf8_lossy(&client.out), expected + ":9\r\n");
-            assert!(client.is_idle() && !client.has_ordered());
-            client.release(guarded, Some(&error));
-        }
-    }
-}
+#[path = "client_tests.rs"]
+mod tests;

@@ -42,6 +42,11 @@ impl<'a> Args<'a> {
         Args { buffer, spans }
     }
 
+    /// The buffer that they lie in.
+    pub fn buffer(&self) -> &'a [u8] {
+        self.buffer
+    }
+
     /// How many there are, the command's name counted.
     #[inline]
     pub fn len(&self) -> usize {

@@ -37,6 +37,7 @@ pub mod net;
 mod operations;
 #[cfg(not(feature = "sim"))]
 pub mod park;
+pub mod preempt;
 pub mod ring;
 #[cfg(not(feature = "sim"))]
 pub mod scratch;

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use crate::acl::User;
 use crate::catalog::Catalog;
+use crate::command::mutation::Trailer;
 use crate::command::{
-    At, CATALOG, Context, Denied, Listener, Rng, Spec, mutation, run, user_or_nobody,
+    At, CATALOG, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run, user_or_nobody,
 };
 use crate::keyspace::{Change, Events, Keyspace, OrderSlice, Outlet};
 use crate::metrics::Timing;
 use crate::resp::{Args, Protocol, Reply, encode};
 use crate::value::Digest;
 
-use super::delivery::{Caller, Local, WaiterId};
+use super::delivery::{Caller, Delivery, Local, WaiterId};
 use super::loan::{LoanId, ShardMessage};
 use super::worker::Shard;
 
@@ -27,6 +28,9 @@ pub trait Host: Listener {
     /// Takes this shard's part of the digest of `slice` as it was behind log index `index`; it took
     /// `us` microseconds.
     fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64);
+
+    /// What runs from now on belongs to this delivery, or to none.
+    fn applies(&mut self, _delivery: Option<&Delivery>) {}
 
     /// Whether what is left is to wait for the next turn.
     fn is_turn_over(&self) -> bool;
@@ -126,8 +130,15 @@ impl<H: Host> Listener for Ear<'_, H> {
         self.host.asked()
     }
 
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        self.host.publish(spec, args);
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.host.publish(spec, args, fanout);
+    }
+
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        // Every replica runs the script; its client's node alone shows it.
+        if self.caller.is_some() {
+            self.host.script_calls(db, spec, args);
+        }
     }
 
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
@@ -162,7 +173,7 @@ impl Command<'_> {
     /// may touch any key.
     #[inline]
     pub fn context<'c>(
-        &self,
+        &'c self,
         keyspace: &'c mut Keyspace,
         means: Means<'c>,
         rng: &'c mut Rng,
@@ -189,6 +200,8 @@ impl Command<'_> {
             is_memory_full: self.head.is_memory_full,
             is_legacy: self.is_legacy,
             publishes: self.caller.is_some(),
+            in_script: false,
+            census: mutation::trailer(self.bytes, self.head, Trailer::Census),
         }
     }
 }

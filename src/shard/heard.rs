@@ -1,7 +1,7 @@
 //! Stands between a command and its host: keeps the reply back, and notes what may serve a waiter.
 
 use crate::acl::User;
-use crate::command::{At, Denied, Group, Listener, Spec};
+use crate::command::{At, Denied, Fanout, Group, Listener, Spec};
 use crate::keyspace::{Change, Event, Events, OrderSlice};
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply};
@@ -56,8 +56,12 @@ impl<H: Host> Listener for Heard<'_, H> {
         self.host.asked().or(MAKES_READY)
     }
 
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        self.host.publish(spec, args);
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.host.publish(spec, args, fanout);
+    }
+
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.host.script_calls(db, spec, args);
     }
 
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {

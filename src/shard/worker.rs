@@ -210,7 +210,9 @@ impl Shard {
                 // It goes on, to its end, with `replace_turn`.
                 return self.begin_replace();
             }
+            host.applies(Some(&delivery));
             let has_run = self.run_delivery(&delivery, host);
+            host.applies(None);
             self.give_back(None, host);
             if !has_run {
                 return;
@@ -346,6 +348,8 @@ impl Shard {
             is_memory_full: false,
             is_legacy: false,
             publishes: true,
+            in_script: false,
+            census: None,
         }
     }
 

@@ -189,6 +189,25 @@ fn an_application_and_a_server_are_one_cluster() {
     assert_eq!(wire.run("GET a"), bulk("3"));
 }
 
+/// The call has no session to hold it while the subscribers of the other cores are counted.
+#[test]
+fn a_script_of_the_application_publishes_to_its_clients() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let builder = Node::builder().dir(folder.path()).cores(4).port(port);
+    let node = builder.start().unwrap();
+    node.ready().wait().unwrap();
+    let mut subscribers = [(); 6].map(|()| Wire::connect(port));
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.run("SUBSCRIBE news").elements()[2], integer(1));
+    }
+    let publish = "return redis.call('publish', KEYS[1], 'm')";
+    let heard = node.execute(["EVAL", publish, "1", "news"]).wait();
+    assert_eq!(heard, Ok(Reply::Int(6)));
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.reply().elements()[2], bulk("m"));
+    }
+}
+
 #[test]
 fn an_application_opens_a_port() {
     register();

@@ -27,7 +27,14 @@ fn info_has_the_fields_of_redis_7_4() {
         wire.run("HPEXPIRE c 1 FIELDS 2 f g");
         eventually("the fields expire", || wire.info("expired_subkeys") == "2");
         assert_eq!(wire.info("db0"), "keys=3,expires=0,avg_ttl=0,subexpiry=1");
+        let scripts: String = (0..503)
+            .map(|n| format!("EVAL return({n}) 0\r\n"))
+            .collect();
+        wire.send(scripts);
+        assert_eq!(wire.replies(503).pop(), Some(integer(502)));
+        assert_eq!(wire.info("evicted_scripts"), "3");
         wire.run("CONFIG RESETSTAT");
+        assert_eq!(wire.info("evicted_scripts"), "0");
         assert_eq!(wire.info("expired_subkeys"), "0");
     });
 }

@@ -44,6 +44,8 @@ mod pubsub;
 mod reads;
 mod releases;
 mod replay_memory;
+mod script_diagnostics;
+mod script_limits;
 mod scripts;
 mod secured;
 mod service;

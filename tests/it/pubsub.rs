@@ -400,7 +400,7 @@ fn who_monitors_sees_what_others_ask() {
             "[0 ADDR] \"SET\" \"a\" \"x\\n\\\"\"",
             "[2 ADDR] \"SELECT\" \"2\"",
             "[2 ADDR] \"MULTI\"",
-            "[2 ADDR] \"get\" \"a\"",
+            "[2 ADDR] \"GET\" \"a\"",
             "[2 ADDR] \"EXEC\"",
             "[2 ADDR] \"AUTH\" \"(redacted)\" \"(redacted)\"",
         ];

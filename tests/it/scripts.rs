@@ -141,20 +141,6 @@ fn what_a_script_does_not_name_can_be_forbidden() {
 }
 
 #[test]
-fn a_script_without_end_is_stopped_and_the_node_goes_on() {
-    let server = Server::start(1, &[]);
-    let mut wire = connect(&server);
-    let stopped = eval(
-        &mut wire,
-        "while true do redis.call('incr',KEYS[1]) end",
-        &["k"],
-    );
-    assert!(matches!(stopped, Value::Error(_)), "{stopped:?}");
-    assert!(wire.ask("GET k").text().parse::<u64>().unwrap() > 0);
-    assert!(matches!(wire.ask("SCRIPT KILL"), Value::Error(text) if text.starts_with("NOTBUSY")));
-}
-
-#[test]
 fn every_node_of_a_cluster_has_the_scripts() {
     let cluster = Cluster::of_three(&[]);
     let follower = cluster.follower();

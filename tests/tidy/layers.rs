@@ -49,6 +49,7 @@ const RANKS: &[(&str, u32)] = &[
 const NODE_RANKS: &[(&str, u32)] = &[
     ("blocking", 0),
     ("client", 0),
+    ("client_tests", 0),
     ("client_view", 0),
     ("feed", 0),
     ("followed", 0),

@@ -154,6 +154,8 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let bytes = text.as_bytes();
     let range = given.resolve(bytes.len());
     let found = bits::position(&bytes, range.clone(), bit);
+    drop(bytes);
+    context.outlet.scanned = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
     Ok(Reply::Int(match found {
         Some(place) => place as i64,
         // A string whose end was not named goes on with zeros.

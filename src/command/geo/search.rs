@@ -1,6 +1,7 @@
 //! Members within an area: `GEOSEARCH`, `GEOSEARCHSTORE`, and the `GEORADIUS` family before them.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -55,6 +56,9 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outco
     let (resp3, limits) = (context.resp3, context.catalog.encodings());
     let set = context.read::<SortedSet>(source)?;
     let request = Request::parse(form, set, args, context.since(version::SECOND))?;
+    if context.in_script {
+        context.outlet.scanned = steps(context.peek::<SortedSet>(source)?, &request);
+    }
     let Some(destination) = request.store else {
         let found = find(context.peek::<SortedSet>(source)?, &request);
         let replies = found.into_iter().map(|one| show(one, &request, resp3));
@@ -88,20 +92,44 @@ fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>>
     }
 }
 
-/// The same among the members in `cells`. `distance_to` is `None` for a place outside of the area.
+/// What a script is charged for a search, in steps along a list: see `cost.rs`.
+fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
+    let (cells, each) = match (&request.polygon, request.centre.zip(request.shape)) {
+        (Some(polygon), _) => (polygon.cells(), 4 + polygon.argument_count() / 16),
+        (None, Some((centre, shape))) => {
+            let origin = Origin::new(centre);
+            (Area { origin, shape }.cells(), 4)
+        }
+        (None, None) => return 0,
+    };
+    let members = |set| ranks(set, &cells).map(|ranks| ranks.len()).sum();
+    let most = if request.any {
+        request.count
+    } else {
+        usize::MAX
+    };
+    set.map_or(0, members).min(most) * each
+}
+
+/// The ranks of the members in `cells`.
+fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Range<usize>> + 'a {
+    let ranges = cells.iter().map(|cell| cell.scores());
+    // What lies at the very end of the map.
+    let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
+    ranges.map(|scores| {
+        let below = |bound: f64| set.partition_point(|_, score| score < bound);
+        below(scores.start)..below(scores.end)
+    })
+}
+
+/// As [`find`], among the members in `cells`. `distance_to` is `None` for a place outside of the area.
 fn find_in<'s>(
     set: &'s SortedSet,
     request: &Request<'_>,
     cells: &[Cell],
     distance_to: impl Fn(Point) -> Option<f64>,
 ) -> Vec<Found<'s>> {
-    let ranges = cells.iter().map(|cell| cell.scores());
-    // What lies at the very end of the map.
-    let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
-    let members = ranges.flat_map(|scores| {
-        let below = |bound: f64| set.partition_point(|_, score| score < bound);
-        set.range(below(scores.start), below(scores.end))
-    });
+    let members = ranks(set, cells).flat_map(|ranks| set.range(ranks.start, ranks.end));
     let inside = members.filter_map(|(member, score)| {
         let point = Point::of_score(score);
         let distance = distance_to(point)?;

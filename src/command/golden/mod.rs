@@ -139,6 +139,8 @@ impl Scene {
             is_memory_full: false,
             is_legacy: false,
             publishes: true,
+            in_script: false,
+            census: None,
         };
         let reply = match command(args) {
             Err(error) => Reply::Error(error),

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::catalog::version;
 use crate::resp::{Args, Error, Reply, parse_double, parse_int};
 use crate::slot::slot_of;
 use crate::value::{Kind, List, Member, ValueRef};
@@ -182,13 +183,15 @@ fn sorted<'k>(
         Some(_) => return Err(Error::WRONG_TYPE),
     };
     let is_set = matches!(value, Some(ValueRef::Set(_)));
-    if is_set && options.store.is_some() {
-        // A set has no order of its own that could be stored: neither as it is, nor among those that
+    let is_in_script = context.in_script && context.since(version::SECOND);
+    let needs_order = options.store.is_some() || is_in_script;
+    if is_set && needs_order {
+        // A set has no order of its own that could be stored or computed with: neither as it is, nor among those that
         // compare alike.
         elements.sort_unstable();
     }
     if options.by.is_some_and(|by| !by.contains(&b'*')) {
-        if options.descending && (!is_set || options.store.is_some()) {
+        if options.descending && (!is_set || needs_order) {
             elements.reverse();
         }
     } else {

@@ -68,7 +68,9 @@ pub(super) fn linsert<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let Some(list) = context.peek::<List>(key)? else {
         return Ok(Reply::Int(0));
     };
-    let Some(index) = list.iter().position(|element| element == pivot) else {
+    let index = list.iter().position(|element| element == pivot);
+    context.outlet.scanned = index.unwrap_or(list.len());
+    let Some(index) = index else {
         return Ok(Reply::Int(-1));
     };
     let limits = context.catalog.encodings();
@@ -86,7 +88,13 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let Some(list) = context.peek::<List>(key)? else {
         return Ok(Reply::Int(0));
     };
-    if !list.iter().any(|found| found == element) {
+    let length = list.len();
+    let first = match count < 0 {
+        true => list.iter().rev().position(|found| found == element),
+        false => list.iter().position(|found| found == element),
+    };
+    context.outlet.scanned = first.unwrap_or(length);
+    if first.is_none() {
         return Ok(Reply::Int(0));
     }
     let limit = match count {
@@ -101,6 +109,9 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     list.settle(limits);
     let is_empty = list.is_empty();
     drop(list);
+    if removed < limit {
+        context.outlet.scanned = length;
+    }
     if is_empty {
         context.remove(key);
     }
@@ -169,7 +180,11 @@ pub(super) fn lpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         length_max
     };
     let element = args.get(2);
-    let is_match = |(_, found): &(usize, &[u8])| *found == element;
+    let mut scanned = 0;
+    let is_match = |(index, found): &(usize, &[u8])| {
+        scanned = *index;
+        *found == element
+    };
     let mut found: Vec<Reply<'_>> = if rank > 0 {
         let matches = list.iter().enumerate().take(compared).filter(is_match);
         let places = matches.skip(skip).take(take);
@@ -187,6 +202,7 @@ pub(super) fn lpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
             .map(|(index, _)| Reply::count(last - index))
             .collect()
     };
+    context.outlet.scanned = scanned;
     Ok(match limit {
         Some(_) => Reply::Array(found),
         None => found.pop().unwrap_or(Reply::Null),

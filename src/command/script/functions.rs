@@ -8,6 +8,7 @@ use crate::resp::{Args, Error, Reply};
 
 use super::super::context::Context;
 use super::super::spec::Outcome;
+use super::limits;
 use super::payload;
 
 /// A flag's place.
@@ -58,7 +59,7 @@ fn add(
     code: &[u8],
     replace: bool,
 ) -> Result<String, Error> {
-    let library = lua::load_library(code)?;
+    let library = lua::load_library(code, limits(catalog).version)?;
     let name = library.name.as_bytes();
     let known = catalog.library(name);
     if known.is_some() && !replace {
@@ -67,7 +68,10 @@ fn add(
     }
     for function in &library.functions {
         let owner = catalog.library_of(function.name.as_bytes());
-        if owner.is_some_and(|owner| owner != name) {
+        let alike = catalog.functions_like(function.name.as_bytes());
+        let mut owners = owner.into_iter().chain(alike.map(|(_, owner)| owner));
+        // A library that was loaded while case mattered can still be replaced.
+        if owner != Some(name) && owners.any(|owner| owner != name) {
             let text = format!("ERR Function {} already exists", function.name);
             return Err(Error::new(text));
         }

@@ -4,3 +4,22 @@
 pub(super) mod functions;
 mod payload;
 pub(super) mod scripts;
+
+#[cfg(test)]
+mod tests;
+
+use crate::catalog::{Catalog, version};
+use crate::lua::{self, Limits};
+
+/// The engine version and the limits at a catalog's log position.
+pub(super) fn limits(catalog: &Catalog) -> Limits {
+    if catalog.version() < version::SECOND {
+        return Limits::V1;
+    }
+    let limits = catalog.script_limits();
+    Limits {
+        version: lua::Version::V2,
+        work: limits.work,
+        memory_bytes: limits.memory_bytes,
+    }
+}

@@ -7,6 +7,7 @@ use crate::resp::{Args, Error, Reply};
 
 use super::super::context::Context;
 use super::super::spec::Outcome;
+use super::limits;
 
 const FLUSH_OPTIONS: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
@@ -30,7 +31,7 @@ pub fn keep_seen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
 }
 
 fn keep<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outcome<'k> {
-    lua::check(body)?;
+    lua::check(body, limits(context.catalog).version)?;
     let sha = sha_of(body);
     let catalog = context.latest_catalog();
     match catalog.with_script(sha.as_bytes(), body, is_loaded) {

@@ -5,26 +5,38 @@ use std::thread;
 
 use super::*;
 
-/// A twentieth of what is usual: what stops at this stops at any limit.
-const WORK: u64 = 10_000_000;
+/// Far below the defaults: what stops at these stops at any limits.
+const LIMITS: Limits = Limits {
+    version: Version::V2,
+    work: 20_000_000,
+    memory_bytes: 64 * 1024 * 1024,
+};
 
-fn ends(script: &str) -> String {
+fn ends_within(limits: Limits, script: &str) -> String {
     let mut stage = Stage {
-        limits: Limits {
-            work: WORK,
-            ..Limits::default()
-        },
+        limits,
         ..Stage::default()
     };
     let reply = stage.eval(script.as_bytes());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
 }
 
+fn ends(script: &str) -> String {
+    ends_within(LIMITS, script)
+}
+
 #[track_caller]
 fn stops(script: &str) {
-    let reply = ends(script);
-    let expected = [errors::WORK, errors::MEMORY].map(|error| format!("-{}|", error.0));
-    assert!(expected.contains(&reply), "{script}: {reply}");
+    let first = Limits {
+        work: 10_000_000,
+        ..Limits::V1
+    };
+    for limits in [first, LIMITS] {
+        let reply = ends_within(limits, script);
+        let expected = [errors::out_of_work(&limits), errors::out_of_memory(&limits)];
+        let expected = expected.map(|error| format!("-{}|", error.0));
+        assert!(expected.contains(&reply), "{script}: {reply}");
+    }
 }
 
 #[track_caller]
@@ -217,11 +229,13 @@ fn compiling() {
     stops("while true do loadstring('return ' .. ('{'):rep(150) .. ('}'):rep(150)) end");
     for nested in ["(", "{", "function() return ", "a..", "- ", "not "] {
         let script = format!("return {}", nested.repeat(20_000));
-        let error = check(script.as_bytes()).unwrap_err();
+        let error = check(script.as_bytes(), Version::V2).unwrap_err();
         assert!(error.0.contains("user_script:1:"), "{nested} {error:?}");
     }
     let long = vec![b' '; crate::limits::SCRIPT_SOURCE_BYTES_MAX + 1];
-    assert!(check(&long).unwrap_err().0.contains("this one has 1048577"));
+    for (version, limit) in [(Version::V1, " 1048576 "), (Version::V2, " 16777216 ")] {
+        assert!(check(&long, version).unwrap_err().0.contains(limit));
+    }
     // Names are looked for in each function around them.
     let locals = |depth: i32| {
         let names: Vec<String> = (0..190).map(|name| format!("v{depth}_{name}")).collect();
@@ -229,7 +243,7 @@ fn compiling() {
     };
     let around: String = (0..90).map(locals).collect();
     let script = format!("{around} {} {}", "x=x ".repeat(150_000), "end ".repeat(90));
-    assert_eq!(check(script.as_bytes()), Err(errors::WORK));
+    assert_eq!(check(script.as_bytes(), Version::V1), Err(errors::WORK));
 }
 
 /// Compiled code can do anything, so none is taken.
@@ -241,7 +255,12 @@ fn compiled_code() {
     let reader =
         "local rest = '\\27Lua' local function read() local part = rest rest = nil return part end";
     assert!(ends(&format!("{reader} return select(2, load(read))")).contains(refused));
-    assert!(check(b"\x1bLua").unwrap_err().0.contains(refused));
+    assert!(
+        check(b"\x1bLua", Version::V2)
+            .unwrap_err()
+            .0
+            .contains(refused)
+    );
 }
 
 /// On a thread with less room than the cores' have.
@@ -319,6 +338,7 @@ fn keys_and_arguments_beyond_the_memory() {
     let key = vec![b'k'; 1000];
     let keys = vec![&key[..]; 1_000_000];
     let mut stage = Stage::default();
+    stage.limits.memory_bytes = LIMITS.memory_bytes;
     let input = Input {
         keys: &keys,
         ..stage.input()
@@ -338,18 +358,19 @@ fn keys_and_arguments_beyond_the_memory() {
     };
     assert_eq!(
         run("args", b"return #ARGV", &input, &mut stage),
-        errors::MEMORY.into()
+        errors::out_of_memory(&input.limits).into()
     );
     let input = Input {
         limits: Limits {
             memory_bytes: 0,
             work: 0,
+            ..LIMITS
         },
         ..stage.input()
     };
     assert_eq!(
         run("none", b"return 1", &input, &mut stage),
-        errors::WORK.into()
+        errors::out_of_work(&input.limits).into()
     );
 }
 
@@ -373,10 +394,13 @@ fn a_panic_of_a_command_passes_through() {
 #[test]
 fn an_error_outside_of_protection() {
     let raised = engine::with(|engine| {
-        engine.make(false, |lua| -> Result<(), Error> {
-            lua.push_nil();
-            lua.raise()
-        })
+        engine.make(
+            super::super::base(Version::V2, false),
+            |lua| -> Result<(), Error> {
+                lua.push_nil();
+                lua.raise()
+            },
+        )
     });
     assert_eq!(
         raised.err(),

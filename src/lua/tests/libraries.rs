@@ -3,7 +3,8 @@
 use super::*;
 
 fn load(body: &str) -> Result<Library, String> {
-    load_library(format!("#!lua name=mylib\n{body}").as_bytes()).map_err(|error| error.0.into())
+    let source = format!("#!lua name=mylib\n{body}");
+    load_library(source.as_bytes(), Version::default()).map_err(|error| error.0.into())
 }
 
 fn call(source: &str, function: &str) -> String {
@@ -75,11 +76,11 @@ fn first_lines() {
         ("#!js name=a", "Engine 'js' not found"),
         ("#!lua name=\"a", "Invalid library metadata"),
     ] {
-        let error = load_library(format!("{line}{register}").as_bytes()).unwrap_err();
+        let error = load_library(format!("{line}{register}").as_bytes(), Version::V2).unwrap_err();
         assert_eq!(error.0, format!("ERR {expected}"), "{line}");
     }
-    assert!(load_library(format!("#!LUA NAME=a{register}").as_bytes()).is_ok());
-    let error = load_library(b"#!lua name=a").unwrap_err();
+    assert!(load_library(format!("#!LUA NAME=a{register}").as_bytes(), Version::V2).is_ok());
+    let error = load_library(b"#!lua name=a", Version::V2).unwrap_err();
     assert_eq!(error.0, "ERR Invalid library metadata");
     assert_eq!(load(""), Err("ERR No functions registered".into()));
     assert_eq!(
@@ -273,7 +274,7 @@ fn first_lines_of_scripts() {
         ),
     ] {
         let expected = expected.map_err(|text| Error::new(format!("ERR {text}")));
-        assert_eq!(check(script.as_bytes()), expected, "{script}");
+        assert_eq!(check(script.as_bytes(), Version::V2), expected, "{script}");
         if let Err(error) = expected {
             let mut stage = Stage::default();
             let reply = run(script, script.as_bytes(), &stage.input(), &mut stage);

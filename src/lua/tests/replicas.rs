@@ -28,7 +28,8 @@ fn what_ran_before_does_not_show() {
     let first = reveal();
     eval("KEYS[1] = {} for i = 1, 1e5 do ARGV[i] = {} end");
     eval("getmetatable(''), x = 1, 2");
-    eval("pcall(string.rep, 'x', 1e9)");
+    eval("pcall(string.rep, 'x', 1e8)");
+    eval("pcall(string.rep, 'x', 1e10)");
     assert_eq!(reveal(), first);
     // Where it is not compiled anew, neither.
     for at in 0..2000 {

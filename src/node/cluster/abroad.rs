@@ -4,54 +4,62 @@
 //! |---|---|---|
 //! | 10 published | `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out | 0, how many hear each: u32 |
 //! | 11 audience | a question, see `pubsub/audience.rs` | 0, its answer |
+//! | 14 gap | what was dropped for this node, see `pubsub/gap.rs` | 0 |
+//! | 15 after script | a log index: u64 | 0, once this node has delivered what scripts published up to there |
 //!
-//! To each node there is one call at a time; what is published meanwhile goes with the next.
+//! To each node there is one call at a time; what is published meanwhile goes with the next. When publishers
+//! wait, and when messages are dropped: `message_queue.rs`.
 //!
 //! Invariants
-//! - Messages come to each node in the order in which they came here, or not at all: none is repeated.
-//! - A publisher waits a bounded time for the other nodes. One that is silent for longer is not waited for
-//!   until it answers again.
-//! - What waits for a node is bounded in bytes. Past that, messages do not go to it.
+//! - Messages come to each node in the order in which they came here, or it is told of the gap: none is repeated.
+//! - A message does not overtake what a script has published on this node before, unless the other node's log
+//!   lags by [`PUBLISH_ORDER_MS`].
 
-use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::address::NodeAddress;
-use crate::limits::{PUBLISH_PATIENCE_MS, PUBLISHED_CALL_BYTES_SOFT, PUBLISHED_WAITING_BYTES_MAX};
-use crate::node::pubsub::{Audience, Heard, Published, Query};
-use crate::raft::{Group, Member, Transport};
+use crate::command::census::Tally;
+use crate::limits::{CENSUS_TIMEOUT_MS, PUBLISH_ORDER_MS, PUBLISH_PATIENCE_MS};
+use crate::node::pubsub::{Audience, Ears, Gap, Progress, Published, Query, Which};
+use crate::raft::{CallError, Group, Member, Transport};
 use crate::rt::{self, Parker, net};
 
+use super::message_queue::{Batch, Ended, MessageQueue, Outcomes};
 use super::relay::{self, done};
 
 pub const PUBLISHED: u8 = 10;
 pub const AUDIENCE: u8 = 11;
+pub const GAP: u8 = 14;
+pub const AFTER_SCRIPT: u8 = 15;
 
 /// The node's part in pub/sub between nodes; on the Raft core.
 pub struct Abroad {
     group: Group,
     transport: Transport,
     parker: Parker,
+    /// What this node's cores share.
+    cores: OnceCell<(Ears, Progress)>,
     /// By node id.
-    ways: RefCell<HashMap<u64, Rc<Way>>>,
+    peers: RefCell<HashMap<u64, Rc<Peer>>>,
     /// The membership that these are of.
     membership: Cell<Option<u64>>,
-    /// What was sent and not answered for, oldest first.
-    sent: RefCell<VecDeque<Rc<Sent>>>,
     inbox: RefCell<Inbox>,
 }
 
 /// What the core's main task is to take.
 #[derive(Default)]
 pub struct Inbox {
-    /// How many heard what a core published.
-    pub heard: Vec<(usize, Heard)>,
+    /// What became of the messages of this node's cores.
+    pub outcomes: Outcomes,
+    /// What other nodes have dropped for this one. It precedes `published`.
+    pub gaps: Vec<Gap>,
     /// Commands that another node published, and where its answer goes.
     pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
     /// What another node asks.
@@ -62,29 +70,10 @@ pub struct Inbox {
 #[derive(Debug, Clone)]
 pub struct PeerAnswer(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
 
-/// What one core published in a turn, on its way to all other nodes.
-struct Sent {
-    core: usize,
-    published: Published,
-    counts: RefCell<Vec<u64>>,
-    /// Nodes that are waited for.
-    missing: Cell<usize>,
-    since: Instant,
-    is_answered: Cell<bool>,
-}
-
-/// The way to one node.
-struct Way {
+/// Another member.
+struct Peer {
     address: NodeAddress,
-    /// What waits for the next call, and whether its publisher waits for this node.
-    waiting: RefCell<VecDeque<(Rc<Sent>, bool)>>,
-    waiting_bytes: Cell<usize>,
-    /// When the call began that is under way.
-    calls_since: Cell<Option<Instant>>,
-    is_running: Cell<bool>,
-    /// It has not answered for long.
-    is_silent: Cell<bool>,
-    is_full: Cell<bool>,
+    queue: RefCell<MessageQueue>,
 }
 
 impl Abroad {
@@ -93,11 +82,16 @@ impl Abroad {
             group,
             transport,
             parker,
-            ways: RefCell::default(),
+            cores: OnceCell::new(),
+            peers: RefCell::default(),
             membership: Cell::new(None),
-            sent: RefCell::default(),
             inbox: RefCell::default(),
         }
+    }
+
+    /// Takes what this node's cores share. Once, before they serve.
+    pub fn attach(&self, ears: Ears, progress: Progress) {
+        self.cores.get_or_init(|| (ears, progress));
     }
 
     /// Takes what there is for the main task, which was woken.
@@ -107,7 +101,9 @@ impl Abroad {
 
     pub fn has_mail(&self) -> bool {
         let inbox = self.inbox.borrow();
-        !inbox.heard.is_empty() || !inbox.published.is_empty() || !inbox.asked.is_empty()
+        let has_outcomes = !inbox.outcomes.heard.is_empty() || inbox.outcomes.dropped > 0;
+        let has_messages = !inbox.published.is_empty() || !inbox.gaps.is_empty();
+        has_outcomes || has_messages || !inbox.asked.is_empty()
     }
 
     /// The other members.
@@ -124,109 +120,116 @@ impl Abroad {
             return;
         }
         let others = self.others();
-        let mut ways = self.ways.borrow_mut();
-        ways.retain(|id, way| {
-            let address = way.address.to_string();
-            others
+        let mut peers = self.peers.borrow_mut();
+        peers.retain(|id, peer| {
+            let address = peer.address.to_string();
+            let stays = others
                 .iter()
-                .any(|one| one.id == *id && one.address == address)
+                .any(|one| one.id == *id && one.address == address);
+            if !stays {
+                self.with_queue(peer, MessageQueue::close);
+            }
+            stays
         });
         for other in others {
             if let Ok(address) = other.address.parse() {
-                ways.entry(other.id).or_insert_with(|| Way::to(address));
+                let queue = MessageQueue::new(other.is_witness).into();
+                peers
+                    .entry(other.id)
+                    .or_insert(Peer { address, queue }.into());
             }
+        }
+    }
+
+    fn peers(&self) -> Vec<Rc<Peer>> {
+        self.follow_members();
+        self.peers.borrow().values().cloned().collect()
+    }
+
+    /// Changes a node's queue, and wakes the main task for what comes of it.
+    fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut MessageQueue, &mut Outcomes)) {
+        change(
+            &mut peer.queue.borrow_mut(),
+            &mut self.inbox.borrow_mut().outcomes,
+        );
+        if self.has_mail() {
+            self.parker.notify();
         }
     }
 
     /// Sends what `core` published to all other nodes.
     pub fn publish(self: &Rc<Self>, core: usize, published: Published) {
-        self.follow_members();
-        let sent = Rc::new(Sent {
+        let progress = self.cores.get().map(|(_, progress)| progress);
+        let batch = Batch::new(
             core,
-            counts: RefCell::new(vec![0; published.numbers.len()]),
             published,
-            missing: Cell::new(0),
-            since: Instant::now(),
-            is_answered: Cell::new(false),
-        });
-        let mut idle = Vec::new();
-        for way in self.ways.borrow().values() {
-            if way.add(&sent) && !way.is_running.replace(true) {
-                idle.push(way.clone());
+            progress.map_or(0, Progress::published_index),
+        );
+        let peers = self.peers();
+        for peer in &peers {
+            self.with_queue(peer, |queue, outcomes| queue.push(&batch, outcomes));
+        }
+        batch.release(&mut self.inbox.borrow_mut().outcomes);
+        for peer in peers {
+            if !peer.queue.borrow().is_failing() {
+                self.call(peer);
             }
-        }
-        match sent.missing.get() {
-            0 => self.answer(&sent),
-            _ => self.sent.borrow_mut().push_back(sent),
-        }
-        // Once all are asked: a call to a node that is gone may end at once, and would be taken for the last one.
-        for way in idle {
-            rt::spawn(self.clone().run(way));
         }
     }
 
-    /// Makes the calls to one node, as long as there is something for it.
-    async fn run(self: Rc<Self>, way: Rc<Way>) {
-        while let Some((batch, request)) = way.next_call() {
-            way.calls_since.set(Some(Instant::now()));
-            let answer = self.transport.call(&way.address, request).await;
-            way.calls_since.set(None);
-            let answer = answer
-                .inspect_err(|error| tracing::debug!("messages for {}: {error}", way.address));
-            way.is_silent.set(false);
-            let answer = answer.unwrap_or_default();
-            let mut counts = done(&answer).unwrap_or_default();
-            for (sent, is_awaited) in batch {
-                for heard in sent.counts.borrow_mut().iter_mut() {
-                    *heard += u64::from(counts.try_get_u32_le().unwrap_or(0));
-                }
-                if is_awaited {
-                    sent.missing.set(sent.missing.get() - 1);
-                    if sent.missing.get() == 0 {
-                        self.answer(&sent);
-                    }
-                }
-            }
-        }
-        way.is_running.set(false);
-    }
-
-    /// Tells a core how many heard what it published, once.
-    fn answer(&self, sent: &Sent) {
-        if sent.is_answered.replace(true) {
+    /// Makes the calls to one node, as long as there is something for it and it answers.
+    fn call(self: &Rc<Self>, peer: Rc<Peer>) {
+        let mut next = peer.queue.borrow_mut().begin_call();
+        if next.is_none() {
             return;
         }
-        let counts = sent.counts.borrow();
-        let counts = sent
-            .published
-            .numbers
-            .iter()
-            .copied()
-            .zip(counts.iter().copied());
-        let heard = Heard {
-            counts: counts.filter(|(number, _)| *number > 0).collect(),
-            bytes: sent.published.commands.len(),
-        };
-        self.inbox.borrow_mut().heard.push((sent.core, heard));
-        self.parker.notify();
+        let abroad = self.clone();
+        rt::spawn(async move {
+            while let Some(request) = next {
+                let answer = abroad.transport.call(&peer.address, request).await;
+                let ended = match &answer {
+                    Ok(answer) => Ended::Answered(done(answer)),
+                    Err(CallError::NotSent(_)) => Ended::NotSent,
+                    Err(_) => Ended::Unanswered,
+                };
+                abroad.with_queue(&peer, |queue, outcomes| queue.end_call(ended, outcomes));
+                if let Err(error) = answer {
+                    return tracing::debug!("messages for {}: {error}", peer.address);
+                }
+                next = peer.queue.borrow_mut().begin_call();
+            }
+        });
     }
 
-    /// Waits no longer for nodes that are silent. About ten times a second.
-    pub fn give_up(&self) {
-        let patience = Duration::from_millis(PUBLISH_PATIENCE_MS);
-        for way in self.ways.borrow().values() {
-            let is_late = |since: Instant| since.elapsed() > patience;
-            if way.calls_since.get().is_some_and(is_late) {
-                way.is_silent.set(true);
+    /// Stops waiting for nodes that are silent, and retries those that have failed. About ten times a second.
+    pub fn tick(self: &Rc<Self>) {
+        for peer in self.peers() {
+            self.with_queue(&peer, MessageQueue::tick);
+            self.call(peer);
+        }
+    }
+
+    /// Takes the word of another node that it has dropped messages for this one.
+    pub fn take_gap(&self, gap: &[u8]) -> Option<Bytes> {
+        self.inbox.borrow_mut().gaps.push(Gap::read(gap)?);
+        self.parker.notify();
+        Some(relay::ok())
+    }
+
+    /// Answers once the messages of scripts up to a log index are delivered here, or nobody listens.
+    pub fn after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
+        let index = u64::from_le_bytes(index.try_into().ok()?);
+        let (ears, progress) = self.cores.get()?.clone();
+        let deadline = Instant::now() + Duration::from_millis(PUBLISH_ORDER_MS);
+        Some(Box::pin(async move {
+            while progress.delivered_index() < index
+                && ears.subscribed_cores().next().is_some()
+                && Instant::now() < deadline
+            {
+                rt::sleep(Duration::from_micros(250)).await;
             }
-        }
-        let mut sent = self.sent.borrow_mut();
-        while let Some(oldest) = sent.front()
-            && (oldest.is_answered.get() || oldest.since.elapsed() > patience)
-        {
-            self.answer(oldest);
-            sent.pop_front();
-        }
+            relay::ok()
+        }))
     }
 
     /// Takes what another node published. It is answered once it was counted.
@@ -247,22 +250,35 @@ impl Abroad {
         Some(answered(found))
     }
 
-    /// Asks the other nodes who is listened to, those that answer in time.
+    /// Asks the other nodes who is listened to, those that answer in time. A census counts the others as
+    /// unreachable, and does not wait for one that is known to be silent.
     pub async fn audience(&self, query: Query) -> Audience {
         let mut request = vec![AUDIENCE];
         query.write(&mut request);
         let request = Bytes::from(request);
-        let patience = Duration::from_millis(PUBLISH_PATIENCE_MS);
-        let ask = async |other: Member| -> Option<Audience> {
-            let to = other.address.parse().ok()?;
-            let call = self.transport.call(&to, request.clone());
-            let answer = net::within(patience, call).await?.ok()?;
-            Audience::read(done(&answer)?)
+        let is_census = matches!(query.which, Which::Census(_));
+        let timeout = Duration::from_millis(match is_census {
+            true => CENSUS_TIMEOUT_MS,
+            false => PUBLISH_PATIENCE_MS,
+        });
+        let ask = async |peer: Rc<Peer>| -> Option<Audience> {
+            if is_census && !peer.queue.borrow().answers() {
+                return None;
+            }
+            let call = self.transport.call(&peer.address, request.clone());
+            let answer = net::within(timeout, call).await;
+            if is_census && answer.is_none() {
+                self.with_queue(&peer, MessageQueue::suspect);
+            }
+            Audience::read(done(&answer?.ok()?)?)
         };
-        let told = self.others().into_iter().map(ask);
         let mut all = Audience::default();
-        for one in futures::future::join_all(told).await.into_iter().flatten() {
-            all.merge(&one);
+        for told in futures::future::join_all(self.peers().into_iter().map(ask)).await {
+            match told {
+                Some(told) => all.merge(&told),
+                None if is_census => all.add(&Tally::Unreachable.key(b""), 1),
+                None => {}
+            }
         }
         all
     }
@@ -290,61 +306,5 @@ impl PeerAnswer {
             // Who asked may have given up.
             let _ = answer.send(bytes.into());
         }
-    }
-}
-
-impl Way {
-    fn to(address: NodeAddress) -> Rc<Way> {
-        Rc::new(Way {
-            address,
-            waiting: RefCell::default(),
-            waiting_bytes: Cell::new(0),
-            calls_since: Cell::new(None),
-            is_running: Cell::new(false),
-            is_silent: Cell::new(false),
-            is_full: Cell::new(false),
-        })
-    }
-
-    /// Has something go with the next call. False where too much waits already.
-    fn add(&self, sent: &Rc<Sent>) -> bool {
-        let bytes = self.waiting_bytes.get() + sent.published.commands.len();
-        let is_full = bytes > PUBLISHED_WAITING_BYTES_MAX && !self.waiting.borrow().is_empty();
-        if is_full && !self.is_full.replace(is_full) {
-            tracing::warn!(
-                "messages for {} are dropped: it takes no more",
-                self.address
-            );
-        }
-        if is_full {
-            return false;
-        }
-        self.is_full.set(false);
-        let is_awaited = !self.is_silent.get();
-        if is_awaited {
-            sent.missing.set(sent.missing.get() + 1);
-        }
-        self.waiting_bytes.set(bytes);
-        self.waiting
-            .borrow_mut()
-            .push_back((sent.clone(), is_awaited));
-        true
-    }
-
-    /// What goes with the next call, and its request. `None` where there is nothing.
-    #[expect(clippy::type_complexity)]
-    fn next_call(&self) -> Option<(Vec<(Rc<Sent>, bool)>, Bytes)> {
-        let mut waiting = self.waiting.borrow_mut();
-        let (mut batch, mut request) = (Vec::new(), BytesMut::from(&[PUBLISHED][..]));
-        while let Some((sent, _)) = waiting.front()
-            && (batch.is_empty()
-                || request.len() + sent.published.commands.len() <= PUBLISHED_CALL_BYTES_SOFT)
-        {
-            request.put_slice(&sent.published.commands);
-            batch.extend(waiting.pop_front());
-        }
-        let bytes = self.waiting_bytes.get() + 1 - request.len();
-        self.waiting_bytes.set(bytes);
-        (!batch.is_empty()).then(|| (batch, request.freeze()))
     }
 }

@@ -15,6 +15,7 @@ pub mod digests;
 mod estranged;
 pub mod founding;
 pub mod membership;
+mod message_queue;
 mod presence;
 pub mod raft_reply;
 pub mod relay;

@@ -8,9 +8,10 @@
 //! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, points: index u64, slice u64, digest |
 //! | 7 copies | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
 //! | 8 sync | index u64 | 0: applied that far, and on disk |
-//! | 10, 11 | pub/sub, see `abroad` | |
+//! | 10, 11, 14, 15 | pub/sub, see `abroad` | |
 //! | 12 | see `presence` | |
 //! | 13 | see `touches` | |
+//! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
 //! | 23 | see `estranged` | |
 //! | 72 | see `node::eventual` | |
 //! | 24 serve | what the clients of a node that cannot serve ask, see `order::proxy` | 0, the replies |
@@ -33,7 +34,10 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::address::NodeAddress;
+use crate::clock;
 use crate::error::Unavailable;
+use crate::limits::SCRIPT_BUSY_MS;
+use crate::lua;
 use crate::node::eventual::{EVENTUAL, Exchange};
 use crate::node::order::entry;
 use crate::node::order::forward::{Foreign, ForeignAnswer, Forward, Forwarded};
@@ -42,7 +46,7 @@ use crate::node::order::sequencer::Sequencer;
 use crate::raft::{Allegiance, CallError, Group, Member, MemberState, Transport};
 use crate::rt::{self, net};
 
-use super::abroad::{AUDIENCE, Abroad, PUBLISHED};
+use super::abroad::{AFTER_SCRIPT, AUDIENCE, Abroad, GAP, PUBLISHED};
 use super::copies::Copies;
 use super::digests::{self, Digests, Told};
 use super::presence::WHO_IS_THERE;
@@ -52,6 +56,7 @@ const SERVE: u8 = 24;
 const FORWARD: u8 = 1;
 const READ_INDEX: u8 = 2;
 const DIGESTS: u8 = 6;
+const BUSY: u8 = 16;
 pub const COPIES: u8 = 7;
 pub const SYNC_UP_TO: u8 = 8;
 
@@ -113,6 +118,28 @@ impl Relay {
                 relay.sequencer.round_ended(round, index.await);
             });
         }
+    }
+
+    /// Finds out whether requests are late because the leader runs a long script. About ten times a second.
+    pub fn ask_whether_busy(self: &Rc<Self>) {
+        let leader = self
+            .sequencer
+            .state
+            .borrow_mut()
+            .leader_to_ask(clock::steady_ms());
+        let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
+            return;
+        };
+        let (relay, asked) = (
+            self.clone(),
+            self.transport.call(&leader, vec![BUSY].into()),
+        );
+        rt::spawn(async move {
+            if asked.await.is_ok_and(|answer| answer[..] == [DONE, 1]) {
+                let mut state = relay.sequencer.state.borrow_mut();
+                state.leader_busy_until_ms = clock::steady_ms() + SCRIPT_BUSY_MS;
+            }
+        });
     }
 
     async fn forward(&self, forward: Forward) -> Forwarded {
@@ -270,6 +297,7 @@ impl Relay {
                 })
             }
             Some(&SERVE) => self.serve_guests(request.slice(1..)),
+            Some(&BUSY) => answer_now(vec![DONE, lua::is_busy().into()].into()),
             Some(&DIGESTS) => {
                 let mut answer = BytesMut::from(&[DONE][..]);
                 let answered = self.digests.answer(&request[1..], &mut answer);
@@ -283,6 +311,14 @@ impl Relay {
             Some(&PUBLISHED) => self.abroad.take_published(request.slice(1..)),
             Some(&AUDIENCE) => {
                 let answer = self.abroad.take_question(&request[1..]);
+                answer.unwrap_or_else(|| answer_now(text("a call was cut")))
+            }
+            Some(&GAP) => {
+                let answer = self.abroad.take_gap(&request[1..]);
+                answer_now(answer.unwrap_or_else(|| text("a call was cut")))
+            }
+            Some(&AFTER_SCRIPT) => {
+                let answer = self.abroad.after_script(&request[1..]);
                 answer.unwrap_or_else(|| answer_now(text("a call was cut")))
             }
             Some(&EVENTUAL) => self.eventual.clone().serve(from, request.slice(1..)),

@@ -10,6 +10,7 @@ use crossbeam::channel::Sender;
 use crate::acl::Users;
 use crate::catalog::{Catalog, Source};
 use crate::clock;
+use crate::command::census::Detector;
 use crate::config::{Config, Consistency, Durability};
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
@@ -40,6 +41,8 @@ pub struct Engine {
     pub(in crate::node) catalog: Arc<Catalog>,
     /// Its users, as connections know them.
     pub(in crate::node) users: Arc<Users>,
+    /// Which of its scripts publish.
+    pub(in crate::node) publishing: Detector,
     /// The turn's time.
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
@@ -148,6 +151,9 @@ impl Engine {
         let memory = presence.memory.clone();
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
+            if let Some(abroad) = raft.abroad() {
+                abroad.attach(presence.listeners.clone(), presence.progress.clone());
+            }
         }
         let mut out = Outboxes::new(layout, mesh, &config, presence);
         if let (Some(pen), Some(shard)) = (&mut out.pen, &shard) {
@@ -178,6 +184,7 @@ impl Engine {
             config,
             catalog: Arc::default(),
             users: Arc::default(),
+            publishing: Detector::default(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::catalog::Catalog;
 use crate::clock;
-use crate::command::{At, Flags, Listener, Spec};
+use crate::command::{At, Fanout, Flags, Listener, Spec};
 use crate::eventual::{Held, Replica, Stamp};
 use crate::keyspace::{Change, Events, Keyspace};
 use crate::metrics::{CoreMetrics, Timing};
@@ -157,8 +157,13 @@ impl Listener for Hearing<'_> {
         self.out.asked
     }
 
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        self.out.publish(spec, args);
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.out.pubsub.publish_nested(spec, args, fanout);
+    }
+
+    #[inline]
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.out.show_call(db, spec, args);
     }
 
     fn changed(&mut self, _: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
@@ -170,12 +175,15 @@ impl Listener for Hearing<'_> {
         self.metrics.time(self.out.is_short(spec, args))
     }
 
-    fn ended(&mut self, spec: &Spec, _args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
+    fn ended(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
         let error = match reply {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        self.metrics.ran(spec.id, timing, error);
+        let us = self.metrics.ran(spec.id, timing, error);
+        if let Some(us) = us.filter(|us| *us >= self.out.slow_us_min) {
+            self.out.note_slow(self.metrics, spec, args, us, None);
+        }
     }
 }
 

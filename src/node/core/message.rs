@@ -6,13 +6,14 @@ use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::error::Unavailable;
 use crate::keyspace::Victims;
+use crate::metrics::SlowEntry;
 use crate::node::blocking::Wait;
 use crate::node::cluster::digests::Point;
 use crate::node::eventual::News as EventualNews;
 use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
-use crate::node::pubsub::{Heard, Published};
+use crate::node::pubsub::{Gap, Heard, Published};
 use crate::node::replicas::Part;
 use crate::node::standing::NodeStanding;
 use crate::node::tracking::News;
@@ -64,6 +65,10 @@ pub enum Message {
     Abroad(Box<Published>),
     /// How many hear what the receiver published.
     Heard(Box<Heard>),
+    /// Messages were dropped after those that the sender has sent so far.
+    Gap(Arc<Gap>),
+    /// A command of this connection of the receiver's was slow.
+    Slow(u64, Box<SlowEntry>),
     /// What clients of the sender asked, for the receiver's that watch (`MONITOR`): lines.
     Shown(Vec<u8>),
     /// What was read and changed, and who is told of it.

@@ -53,6 +53,18 @@ impl Monitors {
         }
     }
 
+    /// Where the lines for each core end now.
+    pub fn ends(&self) -> Vec<usize> {
+        self.cores.iter().map(|(_, lines)| lines.len()).collect()
+    }
+
+    /// Moves what was shown since the ends were `from` to where they were earlier, `to`.
+    pub fn move_last_line(&mut self, from: &[usize], to: &[usize]) {
+        for (((_, lines), from), to) in self.cores.iter_mut().zip(from).zip(to) {
+            lines[*to..].rotate_left(from - to);
+        }
+    }
+
     pub fn has_lines(&self, core: usize) -> bool {
         !self.cores[core].1.is_empty()
     }

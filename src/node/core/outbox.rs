@@ -1,11 +1,13 @@
 //! What leaves a core: replies and messages.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::acl::User;
 use crate::changes::Pen;
 use crate::clock;
-use crate::command::{At, Denied, EXEC, Flags, Listener, Spec, secret};
+use crate::command::{At, Denied, EXEC, Fanout, Flags, Listener, Spec, mutation, own, secret};
 use crate::config::Config;
 use crate::keyspace::{Change, Event, Events, OrderSlice};
 use crate::metrics::{
@@ -16,13 +18,13 @@ use crate::node::client::Clients;
 use crate::node::cluster::digests::Point;
 use crate::node::layout::Layout;
 use crate::node::order::submission::NOBODY;
-use crate::node::pubsub::{Asker, PubSub, Reach};
+use crate::node::pubsub::{Gap, PubSub};
 use crate::node::replicas::Followed;
 use crate::node::tracking::{ClientAt, Tracking};
 use crate::resp::{Args, Reply};
 use crate::rt::mesh::Mesh;
 use crate::session::Session;
-use crate::shard::{Caller, Host, ShardMessage, WaiterId};
+use crate::shard::{Caller, Delivery, Host, ShardMessage, WaiterId};
 use crate::value::Digest;
 
 use super::message::{Message, Reads, Replies};
@@ -43,6 +45,7 @@ pub(in crate::node) struct Outboxes {
     slowlog_us_min: u64,
     slowlog_len_max: usize,
     slowlog_entry_max: (usize, usize),
+    slow_ids: Arc<AtomicU64>,
     latency_us_min: u64,
     refusals_len_max: usize,
     /// What this core asks itself.
@@ -78,10 +81,11 @@ impl Outboxes {
             slowlog_us_min: 0,
             slowlog_len_max: 0,
             slowlog_entry_max: config.slowlog_entry_max(),
+            slow_ids: presence.slow_ids,
             latency_us_min: 0,
             refusals_len_max: 0,
             to_self: VecDeque::new(),
-            pubsub: PubSub::new(core, layout.cores, presence.listeners),
+            pubsub: PubSub::new(core, layout.cores, presence.listeners, presence.progress),
             notices: Notices::default(),
             monitors: Monitors::new(layout.cores),
             tracking: Tracking::new(core, layout, presence.trackers),
@@ -135,8 +139,13 @@ impl Outboxes {
         metrics.refused(refusal, place, self.refusals_len_max);
     }
 
-    /// Keeps a command in the slow log and the latency monitor, if it took long enough for them. Of
-    /// those that only hold others, each of the others is there by itself.
+    /// Whether `MONITOR` or the slow log want to hear of every command that a script calls.
+    pub fn watches_calls(&self) -> bool {
+        self.monitors.are_there || self.slowlog_us_min == 0
+    }
+
+    /// Keeps a command of a connection of this core in the slow log and the latency monitor, if it took long
+    /// enough for them.
     #[cold]
     pub fn note_slow(
         &self,
@@ -146,8 +155,41 @@ impl Outboxes {
         us: u64,
         session: Option<&Session>,
     ) {
+        if let Some(entry) = self.slow_entry(metrics, spec, args, us) {
+            self.keep_slow(metrics, entry, session);
+        }
+    }
+
+    /// The same for a command of any core. The entry goes to the connection's, which knows its address and keeps
+    /// its entries in order.
+    #[cold]
+    pub fn note_slow_of(
+        &mut self,
+        metrics: &mut CoreMetrics,
+        (spec, args): (&Spec, Args<'_>),
+        us: u64,
+        (core, client): (usize, u64),
+    ) {
+        match self.slow_entry(metrics, spec, args, us) {
+            Some(entry) if core < self.layout.cores => {
+                self.send(core, Message::Slow(client, entry.into()));
+            }
+            Some(entry) => self.keep_slow(metrics, entry, None),
+            None => {}
+        }
+    }
+
+    /// Notes a command in the latency monitor, and makes its entry for the slow log. Internal commands have none,
+    /// nor those that only hold others: each of the others is there by itself.
+    fn slow_entry(
+        &self,
+        metrics: &mut CoreMetrics,
+        spec: &Spec,
+        args: Args<'_>,
+        us: u64,
+    ) -> Option<SlowEntry> {
         if spec.id == EXEC || spec.name == "with" {
-            return;
+            return None;
         }
         let time_s = clock::now_ms() / 1000;
         if us >= self.latency_us_min {
@@ -157,29 +199,39 @@ impl Outboxes {
             };
             metrics.events.note(event, time_s, us / 1000);
         }
-        if us < self.slowlog_us_min || spec.flags.has(Flags::SKIP_SLOWLOG) {
-            return;
+        let (spec, args) = own::stands_for(spec, args);
+        let is_skipped = spec.flags.has(Flags::SKIP_SLOWLOG) || spec.name.starts_with("__");
+        if us < self.slowlog_us_min || is_skipped {
+            return None;
         }
         let name = spec.name.split('|').next().unwrap_or_default().as_bytes();
+        let typed = mutation::typed_name(spec.name, args);
         let word = |at| match at {
-            0 => name,
+            0 => &typed,
             _ => secret::shown(name, args, at),
         };
-        let entry = SlowEntry {
+        Some(SlowEntry {
             id: 0,
             time_s,
             us,
             arguments: SlowEntry::cut(args.len(), self.slowlog_entry_max, word),
-            address: session
-                .map(|session| session.address.clone())
-                .unwrap_or_default(),
-            name: session
-                .map(|session| session.name.clone())
-                .unwrap_or_default(),
-        };
-        metrics
-            .slow
-            .push(entry, self.core, self.layout.cores, self.slowlog_len_max);
+            address: String::new(),
+            name: Vec::new(),
+        })
+    }
+
+    /// Adds an entry to this core's slow log.
+    pub fn keep_slow(
+        &self,
+        metrics: &mut CoreMetrics,
+        mut entry: SlowEntry,
+        session: Option<&Session>,
+    ) {
+        if let Some(session) = session {
+            (entry.address, entry.name) = (session.address.clone(), session.name.clone());
+        }
+        entry.id = self.slow_ids.fetch_add(1, Ordering::Relaxed);
+        metrics.slow.push(entry, self.slowlog_len_max);
     }
 
     /// Tells this node's clients what a command of `by` has changed.
@@ -204,10 +256,26 @@ impl Outboxes {
         }
     }
 
-    /// Publishes what a command inside of another one does.
-    pub fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        let nobody = None::<fn() -> Asker>;
-        self.pubsub.publish(spec, args, Reach::Cluster, nobody);
+    /// Shows those who watch what a script calls.
+    #[inline]
+    pub fn show_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        if self.monitors.are_there && !spec.flags.has(Flags::ADMIN) {
+            self.monitors
+                .show(clock::now_us(), db, "lua", args.get(0), args);
+        }
+    }
+
+    /// Has every core disconnect the subscribers of `gap`, after what was published before it.
+    #[cold]
+    pub fn announce_gap(&mut self, gap: Gap) {
+        self.pubsub.close_gap(&gap);
+        let gap = Arc::new(gap);
+        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
+            if let Some(published) = self.pubsub.take_for_core(core) {
+                self.mesh.send(core, Message::Published(published.into()));
+            }
+            self.mesh.send(core, Message::Gap(gap.clone()));
+        }
     }
 
     /// Sends to any core, this one included.
@@ -250,7 +318,10 @@ impl Outboxes {
 
     pub(in crate::node) fn flush(&mut self) {
         if self.layout.cores == 1 {
-            return;
+            return self.pubsub.flushed();
+        }
+        if let Some(gap) = self.pubsub.take_gap() {
+            self.announce_gap(gap);
         }
         // Before any reply: who publishes behind that comes behind this.
         for core in 0..self.layout.cores {
@@ -281,6 +352,7 @@ impl Outboxes {
             }
         }
         self.mesh.flush();
+        self.pubsub.flushed();
     }
 }
 
@@ -306,8 +378,13 @@ impl<C: Clients> Listener for Link<'_, C> {
         self.out.asked
     }
 
-    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) {
-        self.out.publish(spec, args);
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.out.pubsub.publish_nested(spec, args, fanout);
+    }
+
+    #[inline]
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.out.show_call(db, spec, args);
     }
 
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
@@ -437,6 +514,13 @@ impl<C: Clients> Host for Link<'_, C> {
     }
 
     #[inline]
+    fn applies(&mut self, delivery: Option<&Delivery>) {
+        let entry = delivery.filter(|delivery| !delivery.payload.is_empty());
+        let entry = entry.map(|entry| (entry.index, entry.now_ms));
+        self.out.pubsub.applies(entry);
+    }
+
+    #[inline]
     fn is_turn_over(&self) -> bool {
         self.metrics.turn.is_over()
     }
@@ -471,13 +555,14 @@ impl<C: Clients> Host for Link<'_, C> {
         if let (Some(us), Some(caller)) = (us, caller)
             && us >= self.out.slow_us_min
         {
-            let own = caller.origin() == self.out.core;
-            let session = if own {
-                self.clients.client(caller.client)
-            } else {
-                None
-            };
-            let session = session.map(|client| &client.session);
+            if caller.origin() != self.out.core {
+                let client = (caller.origin(), caller.client);
+                return self
+                    .out
+                    .note_slow_of(self.metrics, (spec, args), us, client);
+            }
+            let client = self.clients.client(caller.client);
+            let session = client.map(|client| &client.session);
             self.out.note_slow(self.metrics, spec, args, us, session);
         }
     }

@@ -288,6 +288,8 @@ pub enum Purpose {
     Audience(Query),
     /// The same, which another node asks.
     AudienceForPeer(PeerAnswer),
+    /// A script that may publish, which comes again with the counts.
+    Census,
     /// `MONITOR`
     Watch,
     /// `CLIENT TRACKING`, which comes again with whom it names.

@@ -10,6 +10,7 @@
 //! Not done here: the calls between nodes (`cluster`), the shards' work on a delivery
 //! (`crate::shard`).
 
+mod deliver;
 pub mod entry;
 mod forming;
 pub mod forward;

@@ -1,11 +1,17 @@
 //! How long a batch may wait, and what its clients are told when that is over.
 
 use crate::error::Unavailable;
-use crate::limits::{BATCH_PATIENCE_MS, LARGE_BYTES_PER_MS, TROUBLE_PATIENCE_MS};
+use crate::limits::{
+    BATCH_PATIENCE_MS, LARGE_BYTES_PER_MS, SCRIPT_ASK_LEADER_MS, SCRIPT_LOST_GRACE_MS_MAX,
+    TROUBLE_PATIENCE_MS,
+};
 use crate::node::standing::Authority;
 
 use super::queue::{Batch, Way};
 use super::sequencer::{Outgoing, State};
+
+/// A gap between two ticks that no ordinary turn causes, in ms.
+const PREEMPTED_MS: u64 = 1000;
 
 impl State {
     /// Nothing can be written here any more: what waits is refused, what was sent is uncertain.
@@ -17,6 +23,31 @@ impl State {
             };
             self.outgoing.push_back(Outgoing::Refuse(batch.local, why));
         }
+    }
+
+    /// Does not count the time since the last call toward timeouts if a long script ran here (`is_busy`) or on the
+    /// leader, as long as there is a quorum. If the script has preempted this core, it does not count anyway.
+    pub fn excuse_scripts(&mut self, is_busy: bool, now_ms: u64) {
+        let passed_ms = now_ms - std::mem::replace(&mut self.ticked_ms, now_ms);
+        let is_excused = match self.standing.authority {
+            Authority::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
+            Authority::Leader { has_quorum: true } => is_busy,
+            _ => is_busy && passed_ms > PREEMPTED_MS,
+        };
+        for batch in self.queue.iter_mut().filter(|_| is_excused) {
+            batch.excused_ms += passed_ms.min(now_ms.saturating_sub(batch.since_ms));
+        }
+    }
+
+    /// The leader, if a request has waited so long that it is to be asked whether it runs a script.
+    pub fn leader_to_ask(&mut self, now_ms: u64) -> Option<u64> {
+        let Authority::Follower { leader } = self.standing.authority else {
+            return None;
+        };
+        let oldest_ms = self.queue.iter_mut().next()?.since_ms;
+        let is_due = now_ms >= oldest_ms.max(self.leader_asked_ms) + SCRIPT_ASK_LEADER_MS;
+        is_due.then(|| self.leader_asked_ms = now_ms)?;
+        Some(leader)
     }
 
     pub fn give_up(&mut self, now_ms: u64) {
@@ -51,8 +82,8 @@ impl State {
             // A lost batch may never be in the log, and blocks the queue: others' large writes must not
             // extend its timeout.
             let since_ms = match batch.way {
-                Way::Lost { .. } => batch.since_ms,
-                _ => batch.since_ms.max(since_ms),
+                Way::Lost { .. } => batch.since_ms + batch.excused_ms.min(SCRIPT_LOST_GRACE_MS_MAX),
+                _ => (batch.since_ms + batch.excused_ms).max(since_ms),
             };
             since_ms + patience_ms + large_ms < now_ms
         };

@@ -19,6 +19,8 @@ pub struct Batch {
     pub sync: bool,
     /// When it was handed over.
     pub since_ms: u64,
+    /// How much of its wait was for long scripts.
+    pub excused_ms: u64,
     pub way: Way,
 }
 

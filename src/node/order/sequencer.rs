@@ -36,10 +36,12 @@ use crate::error::Unavailable;
 use crate::keyspace::OrderSlice;
 use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS};
 use crate::log::Position;
+use crate::lua;
 use crate::node::standing::{Authority, Proposer, Standing};
 use crate::rt::Parker;
 use crate::shard::{Delivery, Local, Part};
 
+use super::deliver::{reads_part, reads_part_of};
 use super::entry;
 use super::forming::calls;
 use super::forward::{Foreign, ForeignAnswer, Forwarding, RelayCounts};
@@ -98,8 +100,13 @@ pub struct State {
     /// Place of the last entry delivered.
     pub position: Position,
     /// Index of the last entry of which nothing is to be delivered by itself, and when it was met.
-    reached_index: u64,
+    pub(super) reached_index: u64,
     pub large_ms: u64,
+    /// When timeouts were last looked at.
+    pub ticked_ms: u64,
+    /// When the leader was last asked whether it runs a long script, and until when its yes holds.
+    pub leader_asked_ms: u64,
+    pub leader_busy_until_ms: u64,
     pub rng: Rng,
     /// For the main task to send: deliveries to every shard, refusals to the core they came from.
     pub outgoing: VecDeque<Outgoing>,
@@ -264,7 +271,9 @@ impl Sequencer {
     pub fn give_up(&self, trouble: Option<Unavailable>) {
         let mut state = self.state.borrow_mut();
         state.trouble = trouble;
-        state.give_up(clock::steady_ms());
+        let now_ms = clock::steady_ms();
+        state.excuse_scripts(lua::is_busy(), now_ms);
+        state.give_up(now_ms);
     }
 
     /// The next thing for the main task to send.
@@ -335,6 +344,9 @@ impl State {
             position: Position::default(),
             reached_index: 0,
             large_ms: 0,
+            ticked_ms: 0,
+            leader_asked_ms: 0,
+            leader_busy_until_ms: 0,
             rng: Rng::new(clock::now_us()),
             outgoing: VecDeque::new(),
             at_all: Vec::new(),
@@ -370,6 +382,7 @@ impl State {
             local: Arc::new(submission.local),
             sync: submission.sync,
             since_ms: now_ms,
+            excused_ms: 0,
             way,
         });
         self.fresh = true;
@@ -542,59 +555,5 @@ impl State {
             answer.end(Err(why.clone()));
         }
         self.deliver_reads();
-    }
-
-    /// Delivers the reads at the front of the queue that may run.
-    pub fn deliver_reads(&mut self) {
-        let index = self.position.index.max(self.reached_index);
-        if index >= self.current.2 {
-            self.current = (self.current.1, 0, u64::MAX);
-        }
-        let alone = self.standing.authority == Authority::Alone;
-        let mut parts = Vec::new();
-        while let Some(local) = self.queue.pop_reads(alone, index) {
-            parts.push(reads_part_of(local));
-        }
-        if !parts.is_empty() {
-            self.deliver(None, Bytes::new(), parts);
-        }
-    }
-
-    /// `position` is the entry's; reads alone have none and the present time.
-    fn deliver(&mut self, position: Option<Position>, payload: Bytes, parts: Vec<Part>) {
-        let (now_ms, seed) = match position {
-            Some(position) => {
-                self.position = position;
-                entry::stamps(&payload)
-            }
-            None => (clock::now_ms(), self.rng.number()),
-        };
-        let id = self.next_delivery;
-        self.next_delivery += 1;
-        let index = self.position.index;
-        let delivery = Delivery {
-            id,
-            index,
-            now_ms,
-            seed,
-            payload,
-            parts,
-            capture: None,
-            digest: None,
-            replace: None,
-        };
-        self.outgoing
-            .push_back(Outgoing::Deliver(Arc::new(delivery)));
-    }
-}
-
-fn reads_part(local: Local) -> Part {
-    reads_part_of(Arc::new(local))
-}
-
-fn reads_part_of(local: Arc<Local>) -> Part {
-    Part {
-        commands: 0..0,
-        local: Some(local),
     }
 }

@@ -5,7 +5,7 @@
 //! | a question | |
 //! |---|---|
 //! | u8 | 0 channels, 1 patterns, 2 shard channels |
-//! | u8 | 0 all, 1 those that match the pattern that follows, 2 those that follow |
+//! | u8 | 0 all, 1 those that match the pattern that follows, 2 those that follow, 3 a census of those |
 //! | .. | each name: its length u32, then its bytes |
 //!
 //! An answer is for each name its count u64, its length u32, and its bytes.
@@ -34,6 +34,9 @@ pub enum Which {
     Matching(Vec<u8>),
     /// Not for patterns.
     Named(Vec<Vec<u8>>),
+    /// These channels for a script, whatever the kind: the answer is named by
+    /// [`Tally::key`](crate::command::census::Tally::key).
+    Census(Vec<Vec<u8>>),
 }
 
 /// Names with how many connections listen to each.
@@ -66,12 +69,12 @@ impl Listened {
     }
 }
 
-fn put_name(out: &mut Vec<u8>, name: &[u8]) {
+pub(super) fn put_name(out: &mut Vec<u8>, name: &[u8]) {
     out.put_u32_le(name.len() as u32);
     out.put_slice(name);
 }
 
-fn take_name(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+pub(super) fn take_name(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     let length = bytes.try_get_u32_le().ok()? as usize;
     let (name, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
@@ -87,8 +90,8 @@ impl Query {
                 out.put_u8(1);
                 put_name(out, pattern);
             }
-            Which::Named(names) => {
-                out.put_u8(2);
+            Which::Named(names) | Which::Census(names) => {
+                out.put_u8(2 + u8::from(matches!(self.which, Which::Census(_))));
                 names.iter().for_each(|name| put_name(out, name));
             }
         }
@@ -105,12 +108,15 @@ impl Query {
         let which = match bytes.try_get_u8().ok()? {
             0 => Which::All,
             1 => Which::Matching(take_name(&mut bytes)?),
-            2 => {
+            code @ (2 | 3) => {
                 let mut names = Vec::new();
                 while !bytes.is_empty() {
                     names.push(take_name(&mut bytes)?);
                 }
-                Which::Named(names)
+                match code {
+                    2 => Which::Named(names),
+                    _ => Which::Census(names),
+                }
             }
             _ => return None,
         };
@@ -124,7 +130,12 @@ impl Audience {
         self.0.insert(name.to_vec(), count);
     }
 
-    fn add(&mut self, name: &[u8], count: u64) {
+    /// The names with their counts.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.0.iter().map(|(name, count)| (&name[..], *count))
+    }
+
+    pub fn add(&mut self, name: &[u8], count: u64) {
         match self.0.get_mut(name) {
             Some(sum) => *sum += count,
             None => drop(self.0.insert(name.to_vec(), count)),
@@ -144,7 +155,7 @@ impl Audience {
         match &query.which {
             _ if query.kind == Kind::Pattern => Reply::count(self.0.len()),
             Which::All | Which::Matching(_) => Reply::bulks(self.0.keys().cloned()),
-            Which::Named(names) => {
+            Which::Named(names) | Which::Census(names) => {
                 let pairs = names.iter().flat_map(|name| {
                     let count = self.0.get(name).copied().unwrap_or(0);
                     [Reply::bulk_owned(name.clone()), Reply::Int(count as i64)]
@@ -184,6 +195,7 @@ mod tests {
             (Kind::Pattern, Which::All),
             (Kind::Shard, Which::Matching(b"a*".to_vec())),
             (Kind::Channel, Which::Named(names.clone())),
+            (Kind::Channel, Which::Census(names.clone())),
         ] {
             let query = Query { kind, which };
             let mut bytes = Vec::new();

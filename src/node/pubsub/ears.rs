@@ -18,6 +18,8 @@ struct CoreEars {
     slots: [AtomicU64; SLOTS / 64],
     /// Somebody listens to a pattern.
     patterns: AtomicBool,
+    /// Somebody listens to a channel of any slot.
+    channels: AtomicBool,
 }
 
 /// One core's own, which it alone changes.
@@ -33,6 +35,7 @@ impl Ears {
         let none = || CoreEars {
             slots: [const { AtomicU64::new(0) }; SLOTS / 64],
             patterns: AtomicBool::new(false),
+            channels: AtomicBool::new(false),
         };
         Ears((0..cores).map(|_| none()).collect())
     }
@@ -44,6 +47,14 @@ impl Ears {
         let ears = &self.0[core];
         let slots = ears.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
         slots >> (slot % 64) & 1 == 1 || (!is_shard && ears.patterns.load(Ordering::SeqCst))
+    }
+
+    /// The cores that have a subscriber.
+    pub fn subscribed_cores(&self) -> impl Iterator<Item = usize> {
+        let has_any = |ears: &CoreEars| {
+            ears.channels.load(Ordering::SeqCst) || ears.patterns.load(Ordering::SeqCst)
+        };
+        (0..self.0.len()).filter(move |core| has_any(&self.0[*core]))
     }
 
     pub(super) fn own(self, core: usize) -> OwnEars {
@@ -67,6 +78,9 @@ impl OwnEars {
         if *count == 1 {
             let word = &self.ears.0[self.core].slots[usize::from(slot / 64)];
             word.fetch_or(1 << (slot % 64), Ordering::SeqCst);
+            self.ears.0[self.core]
+                .channels
+                .store(true, Ordering::SeqCst);
         }
     }
 
@@ -78,6 +92,8 @@ impl OwnEars {
                 self.slots.remove(&slot);
                 let word = &self.ears.0[self.core].slots[usize::from(slot / 64)];
                 word.fetch_and(!(1 << (slot % 64)), Ordering::SeqCst);
+                let any = !self.slots.is_empty();
+                self.ears.0[self.core].channels.store(any, Ordering::SeqCst);
             }
         }
     }

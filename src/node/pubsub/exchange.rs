@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
-use crate::command::{SPUBLISH, Spec};
+use crate::command::{Fanout, SPUBLISH, Spec};
 use crate::glob::Refused;
 use crate::limits::{FORGOTTEN_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
 use crate::resp::Args;
@@ -12,7 +13,9 @@ use crate::slot::slot_of;
 use super::audience::{Audience, Listened, Query};
 use super::awaited::{Asker, Awaited, PeersBatch};
 use super::ears::Ears;
+use super::gap::Gap;
 use super::listeners::{Kind, Listeners};
+use super::progress::{Age, Progress};
 use super::published::{Heard, Published, each_command};
 use super::pushes::Pushes;
 
@@ -34,27 +37,48 @@ pub struct PubSub {
     cores: Vec<Published>,
     /// For the other nodes.
     abroad: Published,
+    /// For the witnesses among them: what scripts of this node's clients have published.
+    witnesses: Published,
     awaited: Awaited,
-    /// Bytes that other cores, or the way to the other nodes, have not answered for.
+    /// Bytes that other cores have not answered for, and those that other nodes have not taken.
     under_way_bytes: usize,
+    peer_bytes: usize,
     /// There are other nodes.
     has_peers: bool,
-    /// Messages of the node's own that were dropped since too much was under way.
-    dropped: u64,
+    pub progress: Progress,
+    /// Of the entry that the shard applies.
+    age: Age,
+    index: u64,
+    /// Log index of the last script that has published in this turn; 0 for none.
+    script_index: u64,
+    /// What was dropped in this turn that subscribers of other cores may miss.
+    gap: Option<Gap>,
+    /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
+    pub to_disconnect: Vec<u64>,
+    /// Messages that were dropped and are not in the metrics yet.
+    pub dropped: u64,
 }
 
 impl PubSub {
     /// Nobody on `core` listens.
-    pub fn new(core: usize, cores: usize, ears: Ears) -> PubSub {
+    pub fn new(core: usize, cores: usize, ears: Ears, progress: Progress) -> PubSub {
         PubSub {
             core,
             listeners: Listeners::new(core, ears),
             pushes: Pushes::default(),
             cores: (0..cores).map(|_| Published::default()).collect(),
             abroad: Published::default(),
+            witnesses: Published::default(),
             awaited: Awaited::default(),
             under_way_bytes: 0,
+            peer_bytes: 0,
             has_peers: false,
+            progress,
+            age: Age::Live,
+            index: 0,
+            script_index: 0,
+            gap: None,
+            to_disconnect: Vec::new(),
             dropped: 0,
         }
     }
@@ -67,7 +91,32 @@ impl PubSub {
     /// Whether connections may publish: what is on its way is within its bound.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.under_way_bytes < PUBLISHED_BYTES_MAX && self.pushes.bytes() < PUBLISHED_BYTES_MAX
+        self.has_room_on_node() && self.peer_bytes < PUBLISHED_BYTES_MAX
+    }
+
+    /// The same for messages that stay on this node. None may overtake a gap.
+    #[inline]
+    fn has_room_on_node(&self) -> bool {
+        self.under_way_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
+    }
+
+    /// What cores know of each other's subscribers.
+    pub fn ears(&self) -> &Ears {
+        self.listeners.ears()
+    }
+
+    /// What is published from now on comes from the entry with this index and time stamp, or from none.
+    #[inline]
+    pub fn applies(&mut self, entry: Option<(u64, u64)>) {
+        (self.age, self.index) = match entry {
+            Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
+            None => (Age::Live, 0),
+        };
+    }
+
+    /// Whether a subscriber may have missed messages if the entries up to `index` are never applied here.
+    pub fn is_gap_up_to(&self, index: u64) -> bool {
+        self.progress.age(index, u64::MAX) != Age::Replayed
     }
 
     /// Connection `id` listens from now on.
@@ -106,7 +155,7 @@ impl PubSub {
 
     /// Whether the next turn has something to write, or to take out.
     pub fn has_work(&self) -> bool {
-        !self.pushes.is_empty() || self.listeners.has_gone()
+        !self.pushes.is_empty() || !self.to_disconnect.is_empty() || self.listeners.has_gone()
     }
 
     /// Names that are listened to on this core.
@@ -146,20 +195,94 @@ impl PubSub {
         }
     }
 
-    /// Publishes something of the node's own, to this node's listeners. Dropped where too much is under
-    /// way: what happens here waits for no listener.
+    /// Publishes something of the node's own, to this node's listeners.
     pub fn tell(&mut self, channel: &[u8], message: &[u8]) {
-        if !self.has_room() {
-            self.dropped += 1;
-            if self.dropped.is_power_of_two() {
-                let dropped = self.dropped;
-                tracing::warn!("{dropped} messages about keys were dropped: too much is under way");
-            }
-            return;
-        }
-        self.spread((false, channel, message), Reach::Node, |published| {
+        self.spread_or_drop((false, channel, message), |published| {
             published.add_own(channel, message);
         });
+    }
+
+    /// Publishes the `PUBLISH` or `SPUBLISH` of a script, or of a server that is followed.
+    pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
+        let add = |published: &mut Published| published.add(0, spec, args);
+        self.spread_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
+        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.index {
+            self.script_index = self.index;
+            self.progress.note_published(self.index);
+        }
+        let is_for_peers = fanout != Fanout::Replica { is_origin: false };
+        if !self.has_peers || !is_for_peers {
+            return;
+        }
+        let published = match fanout {
+            Fanout::Cluster => &mut self.abroad,
+            Fanout::Replica { .. } => &mut self.witnesses,
+        };
+        // Beyond the bound only the channel travels, so that the other nodes learn of the gap.
+        match self.peer_bytes < 2 * PUBLISHED_BYTES_MAX {
+            true => self.peer_bytes += added_bytes(published, add),
+            false => {
+                published.add_dropped(spec.id == SPUBLISH, args.get(1));
+                self.dropped += 1;
+            }
+        }
+    }
+
+    /// As [`PubSub::spread`] on this node, for a publisher that cannot wait for room.
+    fn spread_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
+        match self.age {
+            Age::Replayed => {}
+            Age::Live if self.has_room_on_node() => drop(self.spread(parts, Reach::Node, add)),
+            Age::Live | Age::Uncertain => self.drop_message(parts.0, parts.1),
+        }
+    }
+
+    #[cold]
+    fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
+        let mut missing = Vec::new();
+        self.listeners
+            .each(is_shard, channel, |_, ids| missing.extend(ids));
+        let (ears, slot) = (self.listeners.ears(), slot_of(channel));
+        let is_heard = |core| core != self.core && ears.hears(core, slot, is_shard);
+        let is_heard_elsewhere = (0..self.cores.len()).any(is_heard);
+        if is_heard_elsewhere {
+            let now = Instant::now();
+            let gap = self.gap.get_or_insert_with(|| Gap::new(now));
+            gap.add(is_shard, channel, now);
+        }
+        self.dropped += u64::from(is_heard_elsewhere || !missing.is_empty());
+        self.disconnect(missing);
+    }
+
+    /// Has this core's subscribers disconnected that have missed a message of `gap`.
+    pub fn close_gap(&mut self, gap: &Gap) {
+        self.disconnect(self.listeners.affected_by(gap));
+    }
+
+    fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
+        for id in ids {
+            if self.listeners.is_listening(id) {
+                self.listeners.forget(id);
+                self.to_disconnect.push(id);
+            }
+        }
+        if !self.to_disconnect.is_empty() {
+            self.listeners.clear_up(usize::MAX);
+        }
+    }
+
+    /// What was dropped in this turn, for the other cores.
+    pub fn take_gap(&mut self) -> Option<Gap> {
+        self.gap.take()
+    }
+
+    /// This turn's messages have reached the other cores' queues.
+    #[inline]
+    pub fn flushed(&mut self) {
+        if self.script_index != 0 {
+            self.progress
+                .note_delivered(std::mem::take(&mut self.script_index));
+        }
     }
 
     /// Takes a message, to a shard channel or another one, to who may listen to it: to connections of this
@@ -177,13 +300,13 @@ impl PubSub {
             let slot = slot_of(channel);
             for core in 0..self.cores.len() {
                 if core != self.core && self.listeners.ears().hears(core, slot, is_shard) {
-                    add(&mut self.cores[core]);
+                    self.under_way_bytes += added_bytes(&mut self.cores[core], &add);
                     others += 1;
                 }
             }
         }
         if self.has_peers && reach == Reach::Cluster {
-            add(&mut self.abroad);
+            self.peer_bytes += added_bytes(&mut self.abroad, &add);
             others += 1;
         }
         (heard, others)
@@ -208,8 +331,8 @@ impl PubSub {
     /// Takes what another core of this node published. Answers how many here hear it.
     pub fn take(&mut self, published: &Published) -> Heard {
         let mut heard = Heard {
-            counts: Vec::new(),
             bytes: published.commands.len(),
+            ..Heard::default()
         };
         let mut numbers = published.numbers.iter();
         each_command(&published.commands, |spec, args| {
@@ -239,6 +362,7 @@ impl PubSub {
     /// Another core, or the other nodes, have counted. Calls `known` with each asker that can be told.
     pub fn heard(&mut self, heard: &Heard, mut known: impl FnMut(Asker, u64)) {
         self.under_way_bytes = self.under_way_bytes.saturating_sub(heard.bytes);
+        self.peer_bytes = self.peer_bytes.saturating_sub(heard.peer_bytes);
         for (number, count) in &heard.counts {
             if let Some((asker, count)) = self.awaited.heard(*number, *count) {
                 known(asker, count);
@@ -248,17 +372,25 @@ impl PubSub {
 
     /// What this turn published for core `core`.
     pub fn take_for_core(&mut self, core: usize) -> Option<Published> {
-        let published = take(&mut self.cores[core])?;
-        self.under_way_bytes += published.commands.len();
-        Some(published)
+        take(&mut self.cores[core])
     }
 
-    /// What this turn published for the other nodes.
-    pub fn take_for_peers(&mut self) -> Option<Published> {
-        let published = take(&mut self.abroad)?;
-        self.under_way_bytes += published.commands.len();
-        Some(published)
+    /// What this turn published for the other nodes, in this order.
+    #[inline]
+    pub fn take_for_peers(&mut self) -> [Option<Published>; 2] {
+        let witnesses = take(&mut self.witnesses).map(|published| Published {
+            is_for_witnesses: true,
+            ..published
+        });
+        [witnesses, take(&mut self.abroad)]
     }
+}
+
+#[inline]
+fn added_bytes(published: &mut Published, add: impl Fn(&mut Published)) -> usize {
+    let before = published.commands.len();
+    add(published);
+    published.commands.len() - before
 }
 
 #[inline]

@@ -2,14 +2,17 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use indexmap::IndexSet;
 
+use crate::command::census::Tally;
 use crate::glob::{self, Refused};
 use crate::slot::slot_of;
 
 use super::audience::{Audience, Listened, Query, Which};
 use super::ears::{Ears, OwnEars};
+use super::gap::Gap;
 use super::patterns::Patterns;
 
 /// Connections by the numbers that [`Clients`](crate::node::Clients) knows them by, the first to listen
@@ -35,7 +38,9 @@ pub(super) struct Listeners {
     shards: HashMap<Arc<[u8]>, Ids>,
     patterns: Patterns,
     names: HashMap<u64, Names>,
-    /// The same of connections that are gone and still stand above.
+    /// When each of these began to listen.
+    since: HashMap<u64, Instant>,
+    /// The names of connections that are gone and still stand above.
     gone: Vec<(u64, Names)>,
     ears: OwnEars,
 }
@@ -48,6 +53,7 @@ impl Listeners {
             shards: HashMap::new(),
             patterns: Patterns::default(),
             names: HashMap::new(),
+            since: HashMap::new(),
             gone: Vec::new(),
             ears: ears.own(core),
         }
@@ -85,6 +91,7 @@ impl Listeners {
             }
         }
         self.names.entry(id).or_default()[kind as usize].insert(name);
+        self.since.entry(id).or_insert_with(Instant::now);
         Ok(true)
     }
 
@@ -96,6 +103,7 @@ impl Listeners {
         let did = own[kind as usize].swap_remove(name);
         if own.iter().all(IndexSet::is_empty) {
             self.names.remove(&id);
+            self.since.remove(&id);
         }
         if did {
             self.unlist(id, kind, name);
@@ -121,6 +129,7 @@ impl Listeners {
 
     /// Connection `id` is gone. What it listened to goes with [`Listeners::clear_up`].
     pub fn forget(&mut self, id: u64) {
+        self.since.remove(&id);
         self.gone
             .extend(self.names.remove(&id).map(|names| (id, names)));
     }
@@ -141,6 +150,10 @@ impl Listeners {
             }
         }
         !self.gone.is_empty()
+    }
+
+    pub fn is_listening(&self, id: u64) -> bool {
+        self.names.contains_key(&id)
     }
 
     /// Whether there is something to clear up.
@@ -172,6 +185,54 @@ impl Listeners {
         }
     }
 
+    /// The connections that have missed a message of `gap`.
+    pub fn affected_by(&self, gap: &Gap) -> Ids {
+        let mut found = Ids::new();
+        match gap.channels() {
+            None => found.extend(self.since.keys()),
+            Some(channels) => {
+                for (is_shard, channel) in channels {
+                    self.each(*is_shard, channel, |_, ids| found.extend(ids));
+                }
+            }
+        }
+        found.retain(|id| self.since.get(id).is_some_and(|since| *since <= gap.last));
+        found
+    }
+
+    /// The subscribers of `channels`, which are distinct, and whether there are others.
+    fn census(&self, channels: &[Vec<u8>]) -> Audience {
+        let mut audience = Audience::default();
+        let mut add = |tally: Tally, channel: &[u8], count: usize| {
+            if count > 0 {
+                audience.add(&tally.key(channel), count as u64);
+            }
+        };
+        for (exact, tally, others) in [
+            (&self.channels, Tally::Channel, Tally::OtherChannels),
+            (&self.shards, Tally::Shard, Tally::OtherShards),
+        ] {
+            let mut uncounted = exact.len();
+            for (channel, ids) in channels
+                .iter()
+                .filter_map(|one| exact.get_key_value(&one[..]))
+            {
+                add(tally, channel, ids.len());
+                uncounted = uncounted.saturating_sub(1);
+            }
+            add(others, b"", uncounted);
+        }
+        if !self.patterns.is_empty() {
+            add(Tally::OtherPatterns, b"", 1);
+            for channel in channels {
+                for (_, ids) in self.patterns.matching(channel) {
+                    add(Tally::Pattern, channel, ids.len());
+                }
+            }
+        }
+        audience
+    }
+
     /// How much is listened to.
     pub fn listened(&self) -> Listened {
         let mut listened = Listened {
@@ -201,6 +262,7 @@ impl Listeners {
             Kind::Channel => &self.channels,
         };
         match &query.which {
+            Which::Census(channels) => return self.census(channels),
             Which::All => exact.iter().for_each(|(name, ids)| add(name, ids)),
             Which::Matching(pattern) => {
                 let Ok(pattern) = glob::Pattern::new(pattern, false) else {

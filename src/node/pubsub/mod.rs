@@ -2,7 +2,8 @@
 //!
 //! A message goes from the core that it is published on straight to every core of the node where somebody
 //! may listen, in one batch a turn, and by way of the Raft core to the other nodes. Each core writes it to
-//! its own connections, encoded once. The log never sees it.
+//! its own connections, encoded once. The log never sees it. What a script publishes is in the log: every
+//! node delivers that to its own subscribers when it applies the entry.
 //!
 //! Invariants
 //! - What one connection publishes comes to each listener in that order: every way has one queue.
@@ -10,6 +11,8 @@
 //! - A connection that changes what it listens to waits until what was published on its core before is
 //!   written: nothing comes behind the answer to its `UNSUBSCRIBE`.
 //! - Nobody waits for a listener. One that reads too slowly is closed, also in the midst of a message.
+//! - Publishers wait for cores and nodes that answer. Where a message is dropped all the same, its subscribers
+//!   are disconnected (`gap.rs`).
 //! - No message looks at connections that do not listen to it, nor at patterns that begin otherwise.
 //!
 //! Not done here: the sockets' side of it, limits included (`server/`), the way to other nodes
@@ -22,8 +25,10 @@ mod audience;
 mod awaited;
 mod ears;
 mod exchange;
+mod gap;
 mod listeners;
 mod patterns;
+mod progress;
 mod published;
 mod pushes;
 
@@ -31,5 +36,7 @@ pub use audience::{Audience, Listened, Query, Which};
 pub use awaited::{Asker, PeersBatch};
 pub use ears::Ears;
 pub use exchange::{PubSub, Reach};
+pub use gap::Gap;
 pub use listeners::Kind;
+pub use progress::Progress;
 pub use published::{Heard, Published};

@@ -1,7 +1,11 @@
 //! What is published, on its way to other cores and nodes, and how many heard it.
 
+use std::time::Instant;
+
 use crate::command::{PUBLISH, Spec, by_id, mutation};
 use crate::resp::{Args, Span};
+
+use super::gap::Gap;
 
 /// Messages of one core, in order.
 #[derive(Debug, Default)]
@@ -10,6 +14,10 @@ pub struct Published {
     pub numbers: Vec<u64>,
     /// The `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out.
     pub commands: Vec<u8>,
+    /// They are in the log, from which all other nodes deliver them.
+    pub is_for_witnesses: bool,
+    /// Later messages for other nodes that there was no room for.
+    pub dropped: Option<Box<Gap>>,
 }
 
 impl Published {
@@ -24,8 +32,15 @@ impl Published {
         mutation::write_slices(&mut self.commands, PUBLISH, 0, 0, &[channel, message]);
     }
 
+    #[cold]
+    pub fn add_dropped(&mut self, is_shard: bool, channel: &[u8]) {
+        let now = Instant::now();
+        let gap = self.dropped.get_or_insert_with(|| Gap::new(now).into());
+        gap.add(is_shard, channel, now);
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.numbers.is_empty()
+        self.numbers.is_empty() && self.dropped.is_none()
     }
 }
 
@@ -59,4 +74,6 @@ pub struct Heard {
     pub counts: Vec<(u64, u64)>,
     /// Bytes of the messages, counted or not: these are not under way any more.
     pub bytes: usize,
+    /// The same of messages for other nodes.
+    pub peer_bytes: usize,
 }

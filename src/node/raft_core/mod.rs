@@ -59,6 +59,7 @@ use crate::limits::{
     ALL_VOTERS_MS, LOG_RECENT_BYTES_LEAST, LOG_RECENT_BYTES_MAX, WITNESS_LOG_BYTES,
 };
 use crate::log::Log;
+use crate::lua;
 use crate::metrics::PersistenceInfo;
 use crate::node::cluster::abroad::Abroad;
 use crate::node::cluster::cluster_id::ClusterId;
@@ -142,6 +143,7 @@ impl Raft {
     /// Follows those settings that change while it runs.
     pub fn configure(&self, config: &Config) {
         self.limit_memory(config);
+        lua::warn_after_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
         self.clockwork.slow_ms_min.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
@@ -183,8 +185,9 @@ impl Raft {
         self.watch_digests();
         self.copies.look_at_voters(self.sequencer.standing().0);
         self.report();
-        if let Some(abroad) = self.abroad() {
-            abroad.give_up();
+        if let Some(cluster) = &self.cluster {
+            cluster.relay.abroad.tick();
+            cluster.relay.ask_whether_busy();
         }
     }
 

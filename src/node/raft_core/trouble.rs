@@ -35,22 +35,33 @@ pub struct Condition {
     is_disk_degraded: Cell<bool>,
     /// The lead is being left to another node.
     is_leaving: Rc<Cell<bool>>,
+    /// The first read index since the start, until it is taken: entries up to it are replayed.
+    replay_end: Rc<Cell<Option<u64>>>,
 }
 
 impl Condition {
     /// Of a node that starts. A member of a cluster says how it catches up with the others.
     pub fn of_start(cluster: Option<&Rc<Cluster>>) -> Condition {
         let condition = Condition::default();
-        if let Some(cluster) = cluster {
-            let is_behind = condition.is_behind.clone();
-            let relay = cluster.relay.clone();
-            rt::spawn(async move {
-                if catch_up(relay, is_behind).await {
-                    tracing::info!("ready to accept connections");
-                }
-            });
-        }
+        let Some(cluster) = cluster else {
+            // It serves nobody before it has replayed its log.
+            condition.replay_end.set(Some(0));
+            return condition;
+        };
+        let (relay, is_behind) = (cluster.relay.clone(), condition.is_behind.clone());
+        let replay_end = Some(condition.replay_end.clone());
+        rt::spawn(async move {
+            if catch_up(relay, is_behind, replay_end).await {
+                tracing::info!("ready to accept connections");
+            }
+        });
         condition
+    }
+
+    /// The last log index that is older than this start, once, when it has become known.
+    #[inline]
+    pub fn take_replay_end(&self) -> Option<u64> {
+        self.replay_end.take()
     }
 
     /// Whether the node is loading what was written while it was away.
@@ -59,14 +70,22 @@ impl Condition {
     }
 }
 
-/// Answers whether the node has caught up, and not stopped before.
-async fn catch_up(relay: Rc<Relay>, is_behind: Rc<Cell<bool>>) -> bool {
+/// Answers whether the node has caught up, and not stopped before. `first_index` gets the first read index.
+async fn catch_up(
+    relay: Rc<Relay>,
+    is_behind: Rc<Cell<bool>>,
+    mut first_index: Option<Rc<Cell<Option<u64>>>>,
+) -> bool {
     let mut told = None;
     while relay.group.state().role != Role::Down {
         let Some(index) = relay.read_index().await else {
             rt::sleep(ASK_EVERY).await;
             continue;
         };
+        if let Some(first_index) = first_index.take() {
+            first_index.set(Some(index));
+            relay.sequencer.parker.notify();
+        }
         let soon = Instant::now() + BEHIND_AFTER;
         if relay.group.wait_applied(index, soon).await.is_ok() {
             is_behind.set(false);
@@ -156,7 +175,7 @@ impl Raft {
         if let Some(cluster) = &self.cluster {
             let (relay, is_behind) = (cluster.relay.clone(), self.condition.is_behind.clone());
             rt::spawn(async move {
-                if catch_up(relay, is_behind).await {
+                if catch_up(relay, is_behind, None).await {
                     tracing::info!("this node has caught up, and serves its clients itself again");
                 }
             });

@@ -16,6 +16,7 @@ use crate::node::tracking::Tracked;
 use crate::resp::{Args, Error, Reply, Span, encode};
 use crate::rt;
 
+use super::census;
 use super::eventual::joined;
 use super::replication::{begin_to_follow, put_replicas};
 use super::save::SHUTDOWN_FAILED;
@@ -37,6 +38,9 @@ impl Engine {
         }
         if let Purpose::AudienceForPeer(answer) = &gather.purpose {
             return answer.give(&audience(&gather.answers));
+        }
+        if matches!(gather.purpose, Purpose::Census) {
+            return census::counted(gather.client, number, &audience(&gather.answers), clients);
         }
         if let Purpose::Eventual(answer) = &gather.purpose {
             return answer.give(gather.answers);
@@ -114,7 +118,9 @@ impl Engine {
                 });
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
-            Purpose::SlowEntries(count) => slow_entries(answers, *count),
+            Purpose::SlowEntries(count) => {
+                slow_entries(answers, self.config.slowlog_len_max().min(*count))
+            }
             Purpose::Refusals(count) => {
                 let refusals = answers.iter().flat_map(|answer| match answer {
                     Answer::Refusals(refusals) => &refusals[..],
@@ -127,7 +133,7 @@ impl Engine {
                     Answer::Slow(entries) => entries.len(),
                     _ => 0,
                 });
-                Reply::count(entries.sum())
+                Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
             Purpose::Killed { old_form: false } | Purpose::Unblocked => Reply::count(counted),
             Purpose::Killed { .. } if counted == 0 => {
@@ -341,7 +347,7 @@ fn slow_entries(answers: &[Answer], count: usize) -> Reply<'static> {
             _ => &[],
         })
         .collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse((entry.time_s, entry.id)));
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
             .into_iter()

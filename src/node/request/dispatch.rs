@@ -2,6 +2,7 @@
 
 use crate::command::{
     Flags, Group, Keys, Reach, Route, Spec, is_following, is_of_no_database, mutation, resolve,
+    runs_script,
 };
 use crate::config::Durability;
 use crate::keyspace::Hash64;
@@ -86,10 +87,14 @@ impl Engine {
         resolved: &Resolved,
         args: Args<'_>,
     ) -> Flow {
-        match self.out.monitors.are_there {
+        let flow = match self.out.monitors.are_there {
             false => self.take_request(client, id, resolved, args),
             true => self.take_and_show(client, id, resolved, args),
+        };
+        if client.has_census() && flow != Flow::Wait {
+            client.census = None;
         }
+        flow
     }
 
     #[cold]
@@ -104,11 +109,17 @@ impl Engine {
             let is_queued = client.session.transaction.is_some() && !is_done_at_once(spec);
             !is_queued && refused_by_role(client, spec).is_none()
         });
+        let before = self.out.monitors.ends();
         let flow = self.take_request(client, id, resolved, args);
         if let Some(spec) = shown
             && flow != Flow::Wait
         {
+            let after = self.out.monitors.ends();
             self.show(client, spec, args);
+            if runs_script(spec) {
+                // It may have run at once, and its calls are to follow it.
+                self.out.monitors.move_last_line(&after, &before);
+            }
         }
         flow
     }
@@ -198,7 +209,7 @@ impl Engine {
                 let flow = function(spec)(self, client, Request { id, spec, args });
                 if flow != Flow::Wait {
                     let us = self.metrics.ran(spec.id, timing, None);
-                    self.look_at_time(client, spec, args, us);
+                    self.look_at_own_time(client, Request { id, spec, args }, us);
                 }
                 flow
             }
@@ -230,6 +241,21 @@ impl Engine {
             let session = Some(&client.session);
             self.out
                 .note_slow(&mut self.metrics, spec, args, us, session);
+        }
+    }
+
+    /// As [`Engine::look_at_time`], for a command that the node answers itself.
+    #[inline]
+    fn look_at_own_time(&mut self, client: &Client, request: Request<'_>, us: Option<u64>) {
+        let Request { id, spec, args } = request;
+        match us {
+            // Its entry comes after the question that it has asked this core.
+            Some(us) if us >= self.out.slow_us_min && spec.name.starts_with("slowlog") => {
+                let client = (self.core, id);
+                self.out
+                    .note_slow_of(&mut self.metrics, (spec, args), us, client);
+            }
+            _ => self.look_at_time(client, spec, args, us),
         }
     }
 

@@ -73,8 +73,17 @@ impl Engine {
             Place::Core(core) => self.send_eventual(client, id, spec, args, core),
             Place::CrossSlot => self.refuse(client, CROSS_SLOT),
             _ if client.has_remote() => Flow::Wait,
-            Place::All => self.ask_all_shards(client, id, spec, args),
-            Place::Some(cores) => self.ask_some_shards(client, id, (spec, args), cores),
+            several => {
+                // Only this core's part is timed.
+                let timing = self.metrics.time(self.out.is_short(spec, args));
+                let flow = match several {
+                    Place::Some(cores) => self.ask_some_shards(client, id, (spec, args), cores),
+                    _ => self.ask_all_shards(client, id, spec, args),
+                };
+                let us = timing.end().map(|(ns, _)| ns / 1000);
+                self.look_at_time(client, spec, args, us);
+                flow
+            }
         }
     }
 
@@ -202,13 +211,23 @@ impl Engine {
         let caller = self.caller(client, id, seq);
         let out = &mut self.eventual.out[core];
         let command = (spec.id, mutation::MANY, client.session.db);
-        write_command(client, &mut out.commands, command, args);
+        write_command(client, &self.catalog, &mut out.commands, command, args);
         out.callers.push(caller);
         Flow::Continue
     }
 
     /// Runs a command that another core has sent, or this one itself. Answers its reply.
     pub(in crate::node) fn run_share(&mut self, command: &[u8], caller: &Caller) -> Reply<'static> {
+        self.run_sent(command, caller, false)
+    }
+
+    /// As [`Engine::run_share`]. `is_whole`: no other core has a part of the command.
+    pub(in crate::node) fn run_sent(
+        &mut self,
+        command: &[u8],
+        caller: &Caller,
+        is_whole: bool,
+    ) -> Reply<'static> {
         let mut spans = Vec::new();
         let head = mutation::head(command);
         let found = head.and_then(|head| {
@@ -250,7 +269,12 @@ impl Engine {
         if self.out.is_tracked && error.is_none() {
             self.out.note_ran(spec, args, Some(caller));
         }
-        self.metrics.ran(spec.id, timing, error);
+        let us = self.metrics.ran(spec.id, timing, error);
+        if let Some(us) = us.filter(|us| is_whole && *us >= self.out.slow_us_min) {
+            let client = (caller.origin(), caller.client);
+            self.out
+                .note_slow_of(&mut self.metrics, (spec, args), us, client);
+        }
         said
     }
 
@@ -274,7 +298,7 @@ impl Engine {
             command = self.emptying(spec, client.session.db);
         } else {
             let place = (spec.id, mutation::MANY, client.session.db);
-            write_command(client, &mut command, place, args);
+            write_command(client, &self.catalog, &mut command, place, args);
         }
         let shards = 0..self.layout.shards;
         let parts = shards.map(|shard| (self.layout.core_of(shard), command.clone()));

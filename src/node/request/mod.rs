@@ -13,6 +13,7 @@ mod acl;
 mod admin;
 mod admit;
 mod blocking;
+mod census;
 mod client;
 mod cluster;
 mod combine;

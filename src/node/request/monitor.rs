@@ -4,7 +4,7 @@
 //! what is queued in a transaction is when it is carried out.
 
 use crate::clock;
-use crate::command::{Flags, Spec, queued_command};
+use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
 use crate::node::client::{Client, Clients};
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Gather, Purpose, Question};
@@ -70,7 +70,9 @@ impl Engine {
 
     /// Shows a request that was taken.
     pub(super) fn show(&mut self, client: &Client, spec: &Spec, args: Args<'_>) {
-        if !spec.flags.has(Flags::ADMIN) && !spec.flags.has(Flags::SKIP_MONITOR) {
+        // Redis flags scripts to show them before they run.
+        let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
+        if !spec.flags.has(Flags::ADMIN) && !is_skipped {
             let session = &client.session;
             let monitors = &mut self.out.monitors;
             monitors.show(
@@ -94,9 +96,9 @@ impl Engine {
                 db = database(args.get(1)).unwrap_or(db);
             }
             if !spec.flags.has(Flags::ADMIN) {
-                let name = spec.name.split('|').next().unwrap_or_default().as_bytes();
+                let name = mutation::typed_name(spec.name, args);
                 let (now_us, address) = (clock::now_us(), &client.session.address);
-                self.out.monitors.show(now_us, db, address, name, args);
+                self.out.monitors.show(now_us, db, address, &name, args);
             }
         }
     }

@@ -1,6 +1,8 @@
 //! What the user of a connection may not do. Where it may do everything, one flag says so, and nothing here is
 //! asked.
 
+use crate::catalog::Catalog;
+use crate::command::mutation::Trailer;
 use crate::command::{
     Flags, Group, REFUSED, Route, Spec, by_id, mutation, own, permits, queued_command,
 };
@@ -146,6 +148,7 @@ fn is_harmless(spec: &Spec) -> bool {
 #[inline]
 pub(super) fn write_command(
     client: &Client,
+    catalog: &Catalog,
     out: &mut Vec<u8>,
     (command, slot, db): (u16, u16, u8),
     args: Args<'_>,
@@ -155,12 +158,20 @@ pub(super) fn write_command(
     if !client.session.login.is_free() {
         bind(client, command, begin, out);
     }
+    mutation::note_spelling(out, begin, args.get(0), catalog.version());
+    if let Some(counts) = client
+        .census
+        .as_ref()
+        .and_then(|census| census.counts.as_ref())
+    {
+        mutation::add_trailer(out, begin, Trailer::Census, counts);
+    }
 }
 
 #[cold]
 fn bind(client: &Client, command: u16, begin: usize, out: &mut Vec<u8>) {
     let calls_others = by_id(command).is_some_and(|spec| spec.group == Group::Scripting);
     if let Some(user) = client.session.login.user().filter(|_| calls_others) {
-        mutation::bind(out, begin, user.name());
+        mutation::add_trailer(out, begin, Trailer::User, user.name());
     }
 }

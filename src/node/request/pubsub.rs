@@ -6,8 +6,10 @@
 //!   message from a reply.
 //! - What is published tells of what its connection has written before: it waits for that.
 
+use crate::clock;
 use crate::command::{Route, Spec};
 use crate::glob::Pattern;
+use crate::limits::SUBSCRIBE_REPLAY_WAIT_MS;
 use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Purpose, Question};
@@ -140,9 +142,24 @@ impl Engine {
         client.is_idle() && self.out.pubsub.pushes.is_empty()
     }
 
+    /// Whether a subscription has to wait until this node can tell replayed entries from new ones.
+    fn awaits_replay_end(&self, client: &mut Client) -> bool {
+        let progress = &self.out.pubsub.progress;
+        if progress.knows_replay_end() {
+            return false;
+        }
+        let now_ms = clock::steady_ms();
+        let since_ms = *client.first_subscribe_ms.get_or_insert(now_ms);
+        let waits = now_ms - since_ms < SUBSCRIBE_REPLAY_WAIT_MS;
+        if !waits {
+            progress.admit_early_subscriber();
+        }
+        waits
+    }
+
     /// `(P|S)SUBSCRIBE name ..`
     fn subscribe(&mut self, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
-        if !self.is_up_to_date(client) {
+        if !self.is_up_to_date(client) || self.awaits_replay_end(client) {
             return Flow::Wait;
         }
         for name in request.args.iter_from(1) {

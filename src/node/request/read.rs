@@ -25,12 +25,15 @@ impl Engine {
         args: Args<'_>,
     ) -> Flow {
         if spec.group == Group::Scripting {
+            if !self.take_script_census(client, id, spec, args) {
+                return Flow::Wait;
+            }
             self.keep_script(spec, args);
         }
         let Target::One(slot, shard) = self.target(spec, args) else {
             return self.read_all(client, id, spec, args);
         };
-        if client.has_ordered() || !self.reads_now(client) || is_heard(client, spec) {
+        if client.has_ordered() || !self.reads_now(client) || self.is_heard(client, spec) {
             return self.read_in_order(client, id, spec, slot, args);
         }
         match &self.shard {
@@ -106,7 +109,7 @@ impl Engine {
         };
         let reads = &mut self.out.reads[core];
         let command = (spec.id, slot, client.session.db);
-        write_command(client, &mut reads.commands, command, args);
+        write_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue
     }
@@ -163,7 +166,7 @@ impl Engine {
         if !self.has_room() || client.has_remote() || !client.reads.has_room() {
             return Flow::Wait;
         }
-        let is_apart = self.layout.shards == 1 && !is_heard(client, spec);
+        let is_apart = self.layout.shards == 1 && !self.is_heard(client, spec);
         let alone = is_apart && !client.has_ordered() && self.reads_now(client);
         if alone && self.shard.as_ref().is_some_and(|own| own.is_free()) {
             return self.read_here(client, id, spec, args);
@@ -187,7 +190,7 @@ impl Engine {
         let (seq, db) = (client.await_ordered(), client.session.db);
         let caller = self.read_caller(client, id, seq);
         self.writes.push_read(caller, behind, |reads| {
-            write_command(client, reads, (command, slot, db), args);
+            write_command(client, &self.catalog, reads, (command, slot, db), args);
         });
     }
 
@@ -207,12 +210,16 @@ impl Engine {
             protocol: client.session.protocol,
         }
     }
-}
 
-/// Whether the shard is to hear what a command calls: it remembers what a script has read, and whose rights bind
-/// it.
-#[inline]
-fn is_heard(client: &Client, spec: &Spec) -> bool {
-    let session = &client.session;
-    spec.group == Group::Scripting && (session.tracking.remembers() || !session.login.is_free())
+    /// Whether the shard is to hear what a command calls: it remembers what a script has read, whose rights bind
+    /// it, shows it to those who watch, and has the census.
+    #[inline]
+    fn is_heard(&self, client: &Client, spec: &Spec) -> bool {
+        let session = &client.session;
+        spec.group == Group::Scripting
+            && (session.tracking.remembers()
+                || !session.login.is_free()
+                || self.out.watches_calls()
+                || client.has_census())
+    }
 }

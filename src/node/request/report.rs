@@ -227,6 +227,7 @@ impl Engine {
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;
                 report.metrics.counters.fields_expired += db.expired_fields();
+                report.metrics.counters.scripts_evicted += db.evicted_scripts.get();
             }
         }
         report.eventual = self.eventual.held();

@@ -60,10 +60,11 @@ pub(super) const BEFORE_EXEC: Functions = &[
     ("exec", |engine, client, request| {
         engine.exec(client, request.id)
     }),
-    ("discard", |_, client, _| {
+    ("discard", |engine, client, request| {
         if client.awaits_version() {
             return Flow::Wait;
         }
+        engine.look_at_time(client, request.spec, request.args, Some(0));
         client.session.transaction = None;
         client.session.unwatch();
         answer(client, Ok(Reply::Ok))
@@ -147,7 +148,13 @@ impl Engine {
         }
         let mut queued = Vec::new();
         let (id, db) = (spec.id, transaction.db);
-        write_command(client, &mut queued, (id, mutation::MANY, db), args);
+        write_command(
+            client,
+            &self.catalog,
+            &mut queued,
+            (id, mutation::MANY, db),
+            args,
+        );
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
         };
@@ -204,6 +211,10 @@ impl Engine {
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
+        if !self.take_transaction_census(client, id, &transaction) {
+            client.session.transaction = Some(transaction);
+            return Flow::Wait;
+        }
         if !client.session.login.is_free() {
             self.look_at_queued(client, &mut transaction);
         }
@@ -211,23 +222,7 @@ impl Engine {
             self.show_queued(client, &transaction);
         }
         let watched = client.session.unwatch();
-        let mut buffer = write_watched(&watched);
-        let mut spans = vec![
-            Span { start: 0, end: 0 },
-            Span {
-                start: 0,
-                end: buffer.len() as u32,
-            },
-        ];
-        let logged = transaction.queued.iter();
-        for queued in logged.filter(|one| !self.is_queued_apart(one)) {
-            let start = buffer.len() as u32;
-            buffer.extend_from_slice(queued);
-            spans.push(Span {
-                start,
-                end: buffer.len() as u32,
-            });
-        }
+        let (buffer, spans) = self.exec_arguments(write_watched(&watched), &transaction);
         let writes = transaction.writes;
         if has_own {
             let asks_nothing = watched.is_empty() && spans.len() == 2;
@@ -254,6 +249,31 @@ impl Engine {
         // Sent, or refused at once.
         client.session.transaction = None;
         Flow::Continue
+    }
+
+    /// The arguments of the logged `EXEC`: the watched keys, which are in `buffer`, and the queued commands.
+    fn exec_arguments(
+        &self,
+        mut buffer: Vec<u8>,
+        transaction: &Transaction,
+    ) -> (Vec<u8>, Vec<Span>) {
+        let mut spans = vec![
+            Span { start: 0, end: 0 },
+            Span {
+                start: 0,
+                end: buffer.len() as u32,
+            },
+        ];
+        let logged = transaction.queued.iter();
+        for queued in logged.filter(|one| !self.is_queued_apart(one)) {
+            let start = buffer.len() as u32;
+            buffer.extend_from_slice(queued);
+            spans.push(Span {
+                start,
+                end: buffer.len() as u32,
+            });
+        }
+        (buffer, spans)
     }
 
     /// Goes on with a transaction whose commands on keys were sent: once they have been answered,

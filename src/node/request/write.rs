@@ -1,6 +1,6 @@
 //! Writes: into the turn's batch.
 
-use crate::command::{Spec, mutation};
+use crate::command::{Group, Spec, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::client::Client;
@@ -30,6 +30,9 @@ impl Engine {
             Target::One(slot, _) => slot,
             Target::Many => mutation::MANY,
         };
+        if spec.group == Group::Scripting && !self.take_script_census(client, id, spec, args) {
+            return Flow::Wait;
+        }
         self.push_write(client, id, spec.id, slot, args, durability);
         Flow::Continue
     }
@@ -65,7 +68,7 @@ impl Engine {
         self.writes
             .push(caller, level >= Durability::High, |commands| {
                 let start = commands.len();
-                write_command(client, commands, (command, slot, db), args);
+                write_command(client, &self.catalog, commands, (command, slot, db), args);
                 if is_memory_full {
                     mutation::note_memory_full(&mut commands[start..]);
                 }

@@ -29,6 +29,7 @@ impl Engine {
     pub(super) fn take_catalog(&mut self, catalog: Arc<Catalog>) {
         self.config.follow(catalog.settings());
         self.barrier.follow(&catalog);
+        self.publishing.forget();
         if let Some(raft) = &self.raft {
             raft.follow_catalog(&catalog);
         }

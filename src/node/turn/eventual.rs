@@ -155,7 +155,7 @@ impl Engine {
                 let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
                 let (command, rest) = commands.split_at(length);
                 commands = rest;
-                let reply = self.run_share(command, caller);
+                let reply = self.run_sent(command, caller, true);
                 let mut link = Link {
                     out: &mut self.out,
                     metrics: &mut self.metrics,

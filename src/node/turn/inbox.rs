@@ -193,13 +193,7 @@ impl Engine {
                     raft.digests.take(part, us);
                 }
             }
-            Message::Question(number, question)
-                if self.shard.as_ref().is_some_and(Shard::is_lent)
-                    && matches!(
-                        *question,
-                        Question::Report | Question::ResetCounts | Question::Reload
-                    ) =>
-            {
+            Message::Question(number, question) if self.must_postpone(&question) => {
                 self.gathers.postponed.push((from, number, question));
             }
             Message::Question(number, question) => self.answer(from, number, *question, clients),
@@ -225,6 +219,11 @@ impl Engine {
             Message::Published(published) => self.take_published(from, &published),
             Message::Abroad(published) => self.send_abroad(from, *published),
             Message::Heard(heard) => self.take_heard(&heard, clients),
+            Message::Gap(gap) => self.out.pubsub.close_gap(&gap),
+            Message::Slow(id, entry) => {
+                let session = clients.client(id).map(|client| &client.session);
+                self.out.keep_slow(&mut self.metrics, *entry, session);
+            }
             Message::Shown(lines) => self.out.show(&lines),
             Message::Tracking(news) => {
                 if let Some(answer) = self.out.tracking.take(*news, clients) {
@@ -232,6 +231,15 @@ impl Engine {
                 }
             }
         }
+    }
+
+    /// Whether `question` needs the keys that this core's shard has lent.
+    fn must_postpone(&self, question: &Question) -> bool {
+        self.shard.as_ref().is_some_and(Shard::is_lent)
+            && matches!(
+                question,
+                Question::Report | Question::ResetCounts | Question::Reload
+            )
     }
 
     fn deliver(&mut self, delivery: Arc<Delivery>, clients: &mut impl Clients) {

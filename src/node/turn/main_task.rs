@@ -4,6 +4,7 @@
 //! turn's batch, and sends one buffer of replies for each connection. With nothing left to do it sleeps in
 //! the ring ([`Ring::rest`]), where completions, timers and other cores wake it.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use crate::limits::LEAVE_MS_MAX;
 use crate::node::core::engine::Engine;
-use crate::rt::{self, Completion, Parker, Ring, blocking};
+use crate::rt::{self, Completion, Parker, Ring, blocking, preempt};
 
 use super::front::Front;
 
@@ -55,6 +56,30 @@ impl<F: Front> Core<F> {
     /// # Errors
     /// When the kernel refuses the ring.
     pub async fn run(&mut self) -> io::Result<()> {
+        let deferred = RefCell::new(Vec::new());
+        if self.engine.raft.is_none() || self.engine.shard.is_none() {
+            return self.run_turns(&deferred).await;
+        }
+        let (ring, parker) = (self.ring.clone(), self.parker.clone());
+        // While a long script is preempted, Raft runs. Clients' completions wait for the next turn.
+        let serve_raft = async || {
+            let mut completions = deferred.take();
+            blocking::allow(false);
+            for _ in 0..RAFT_YIELDS_MAX {
+                // The main task meets an error of the ring again, and reports it.
+                let _ = ring.stand_still(&mut completions);
+                let rested = ring.rest(&mut completions, true, Duration::ZERO, || true);
+                let _ = rested.await;
+            }
+            deferred.replace(completions);
+            // Resting has consumed the notifications that were meant for the main task.
+            parker.notify();
+        };
+        preempt::run(self.run_turns(&deferred), serve_raft).await?
+    }
+
+    /// `deferred` gets the completions that arrive while the task is preempted.
+    async fn run_turns(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
         let mut completions: Vec<Completion> = Vec::with_capacity(1024);
         let mut next_tick_ms = 0;
         let (mut draining_until_ms, mut drained) = (None, false);
@@ -92,6 +117,7 @@ impl<F: Front> Core<F> {
                 busy |= self.let_raft_run().await;
             }
             for _ in 0..STANDS_MAX {
+                completions.append(&mut deferred.borrow_mut());
                 if !self.ring.stand_still(&mut completions)? {
                     break;
                 }
@@ -125,6 +151,7 @@ impl<F: Front> Core<F> {
             let tick = Duration::from_millis(next_tick_ms.saturating_sub(now_ms));
             let longest = self.engine.may_sleep(tick);
             let (ring, engine, front) = (&self.ring, &self.engine, &self.front);
+            completions.append(&mut deferred.borrow_mut());
             let has_work = || engine.has_work() || front.has_work();
             ring.rest(&mut completions, busy, longest, has_work).await?;
         }

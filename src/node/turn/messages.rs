@@ -48,7 +48,8 @@ impl Engine {
                 let numbers = published.numbers.iter().filter(|number| **number > 0);
                 let heard = Heard {
                     counts: numbers.map(|number| (*number, 0)).collect(),
-                    bytes: published.commands.len(),
+                    peer_bytes: published.commands.len(),
+                    ..Heard::default()
                 };
                 self.out.send(core, Message::Heard(heard.into()));
             }
@@ -57,7 +58,7 @@ impl Engine {
 
     /// Hands on what this core published for other nodes. Once a turn.
     pub(super) fn hand_abroad(&mut self) {
-        if let Some(published) = self.out.pubsub.take_for_peers() {
+        for published in self.out.pubsub.take_for_peers().into_iter().flatten() {
             match self.raft {
                 Some(_) => self.send_abroad(self.core, published),
                 None => {
@@ -77,8 +78,12 @@ impl Engine {
             return false;
         }
         let inbox = abroad.take_inbox();
-        for (core, heard) in inbox.heard {
+        for (core, heard) in inbox.outcomes.heard {
             self.out.send(core, Message::Heard(heard.into()));
+        }
+        self.metrics.counters.messages_dropped += inbox.outcomes.dropped;
+        for gap in inbox.gaps {
+            self.out.announce_gap(gap);
         }
         for (commands, answer) in inbox.published {
             // One that is cut is not answered: whoever sent it speaks something else.
@@ -119,7 +124,8 @@ impl Engine {
             out.show(&lines);
         }
         let has_told = out.tracking.tell(clients);
-        if out.pubsub.pushes.is_empty() {
+        self.metrics.counters.messages_dropped += std::mem::take(&mut out.pubsub.dropped);
+        if out.pubsub.pushes.is_empty() && out.pubsub.to_disconnect.is_empty() {
             return has_told;
         }
         let mut pushes = std::mem::take(&mut out.pubsub.pushes);
@@ -130,6 +136,13 @@ impl Engine {
         });
         pushes.clear();
         out.pubsub.pushes = pushes;
+        let missing = std::mem::take(&mut out.pubsub.to_disconnect);
+        if !missing.is_empty() {
+            let count = missing.len();
+            tracing::warn!("disconnected {count} subscribers that have missed pub/sub messages");
+            self.metrics.counters.subscribers_disconnected += count as u64;
+            missing.into_iter().for_each(|id| clients.kill(id));
+        }
         true
     }
 }

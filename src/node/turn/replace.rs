@@ -3,6 +3,7 @@
 use crate::node::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Link;
+use crate::node::pubsub::Gap;
 use crate::rt::{self, Parker};
 use crate::shard::Replaced;
 
@@ -17,6 +18,7 @@ impl Engine {
         if let (Some(pen), Some(index)) = (&mut self.out.pen, shard.replaced_at()) {
             pen.lose(index);
         }
+        let skipped = shard.replaced_at().filter(|_| shard.id() == 0);
         let mut link = Link {
             out: &mut self.out,
             metrics: &mut self.metrics,
@@ -42,6 +44,10 @@ impl Engine {
             }
             Replaced::End => {
                 self.out.note_replaced();
+                // What the skipped entries published is lost here.
+                if skipped.is_some_and(|index| self.out.pubsub.is_gap_up_to(index)) {
+                    self.out.announce_gap(Gap::everywhere());
+                }
                 self.forget_delivered();
             }
         }

@@ -107,6 +107,9 @@ impl Engine {
         let Some(raft) = &self.raft else {
             return;
         };
+        if let Some(index) = raft.condition.take_replay_end() {
+            self.out.pubsub.progress.end_replay(index);
+        }
         let news = raft.follow(&mut self.stand);
         let fresh_ms = self.stand.fresh_ms;
         let is_little = fresh_ms.saturating_sub(raft.fresh_told_ms.get()) < FRESH_TOLD_MS;

@@ -5,6 +5,7 @@
 //! - `commands`: any node takes any command.
 //! - `blocking`: clients that wait for keys, on any node.
 //! - `messages`: what is published on one node is heard on all.
+//! - `script_messages`, `gaps`: what scripts publish; no subscriber silently misses a message.
 //! - `clients`: clients that people have follow the leader.
 //! - `minority`: what is left of a cluster without a quorum, and who is refused.
 //! - `log_lines`: what an operator reads of all this.
@@ -38,6 +39,7 @@ mod faults;
 mod flood;
 mod found;
 mod full;
+mod gaps;
 mod handover;
 mod heartbeats;
 mod large;
@@ -49,6 +51,7 @@ mod nemesis;
 mod queues;
 mod recover;
 mod registers;
+mod script_messages;
 mod secrets;
 mod soak;
 mod start;

@@ -1,0 +1,42 @@
+//! Bounds of pub/sub.
+
+use super::SUBMITTED_BYTES_MAX;
+
+/// Bytes of messages that one core has in flight to other nodes, to other cores, or for its own connections,
+/// before its publishers wait: as for writes. Scripts and notifications cannot wait: theirs are dropped.
+pub const PUBLISHED_BYTES_MAX: usize = SUBMITTED_BYTES_MAX;
+
+/// Bytes of messages that are queued for a node that does not answer; further ones are dropped. Twice what Redis
+/// queues for a subscriber.
+pub const PUBLISHED_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Bytes of messages in one call to another node: batches for a leader, and reads, go the same way.
+pub const PUBLISHED_CALL_BYTES_SOFT: usize = 512 * 1024;
+
+/// How long `PUBLISH` and `PUBSUB` wait for another node's count, in ms: about an election. A node that is
+/// silent for longer is not waited for again until it answers.
+pub const PUBLISH_PATIENCE_MS: u64 = 300;
+
+/// The same for the counts of a script, which may branch on them.
+pub const CENSUS_TIMEOUT_MS: u64 = 1000;
+
+/// How long a silent node keeps publishers throttled, in ms: longer than a busy node pauses, shorter than
+/// clients' timeouts.
+pub const PUBLISH_THROTTLE_MS: u64 = 3000;
+
+/// How long messages are retried while no connection to their node can be made, in ms: several of the longest
+/// reconnect backoffs.
+pub const PUBLISH_RETRY_MS: u64 = 1000;
+
+/// How long a node holds other nodes' messages until it has run the script that published before them, in ms.
+pub const PUBLISH_ORDER_MS: u64 = 250;
+
+const _: () = assert!(PUBLISH_ORDER_MS < PUBLISH_PATIENCE_MS);
+
+/// Bytes of the channel names of dropped messages that are remembered. Beyond that, all channels count as
+/// affected.
+pub const GAP_BYTES_MAX: usize = 256 * 1024;
+
+/// How long `SUBSCRIBE` on a node that has just started waits for a leader to say where the replay ends, in ms:
+/// a few elections. Also the clock skew up to which a replay is recognized without that.
+pub const SUBSCRIBE_REPLAY_WAIT_MS: u64 = 2000;

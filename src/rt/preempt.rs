@@ -1,0 +1,158 @@
+//! Preemption of a core's main task, for synchronous code that runs for seconds: a script.
+//!
+//! The task is polled on a stack of its own. At a [`point`] that stack is suspended, the executor's other
+//! tasks get a round, and the task resumes where it was. So Raft keeps sending heartbeats, voting and
+//! replicating on a core that it shares with a shard.
+//!
+//! Invariants
+//! - The suspended task keeps all its borrows. Code that reaches a [`point`] holds no `RefCell` borrow
+//!   that another task or [`Ring::rest`](super::Ring::rest) needs.
+//! - The task is not polled, and so not re-entered, while it is suspended.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::ptr::NonNull;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, CoroutineResult, Yielder};
+
+/// Four times a thread's default. Only the pages that are touched use memory.
+const STACK_BYTES: usize = 8 * 1024 * 1024;
+
+/// How long the task runs between two rounds of the other tasks: a tenth of a heartbeat interval.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+
+enum Suspended {
+    /// The task awaits something.
+    Pending,
+    Preempted,
+}
+
+thread_local! {
+    /// Set while the preemptible task runs.
+    static YIELDER: Cell<Option<NonNull<Yielder<(), Suspended>>>> = const { Cell::new(None) };
+    static RESUMED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Runs `task`, and `meanwhile` whenever it is preempted. For the root future of an executor: the
+/// waker must not change, and the future must be polled to its end.
+///
+/// # Errors
+/// If the stack cannot be mapped.
+pub async fn run<T: 'static>(
+    task: impl Future<Output = T>,
+    mut meanwhile: impl AsyncFnMut(),
+) -> io::Result<T> {
+    /// Also after a panic.
+    struct Leave;
+    impl Drop for Leave {
+        fn drop(&mut self) {
+            YIELDER.set(None);
+        }
+    }
+    let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    let mut task = pin!(task);
+    let mut poll = || task.as_mut().poll(&mut Context::from_waker(&waker));
+    let poll: &mut dyn FnMut() -> Poll<T> = &mut poll;
+    let body = move |yielder: &Yielder<(), Suspended>, ()| {
+        loop {
+            YIELDER.set(Some(NonNull::from(yielder)));
+            let leave = Leave;
+            let polled = poll();
+            drop(leave);
+            match polled {
+                Poll::Ready(output) => return output,
+                Poll::Pending => yielder.suspend(Suspended::Pending),
+            }
+        }
+    };
+    let stack = DefaultStack::new(STACK_BYTES)?;
+    // SAFETY: the coroutine borrows only locals that are declared before it, and is dropped first.
+    let mut coroutine = unsafe { Coroutine::with_stack_unchecked(stack, body) };
+    loop {
+        let resumed = poll_fn(|_| match coroutine.resume(()) {
+            CoroutineResult::Return(output) => Poll::Ready(Some(output)),
+            CoroutineResult::Yield(Suspended::Preempted) => Poll::Ready(None),
+            CoroutineResult::Yield(Suspended::Pending) => Poll::Pending,
+        });
+        match resumed.await {
+            Some(output) => return Ok(output),
+            None => meanwhile().await,
+        }
+    }
+}
+
+/// Whether the caller runs inside [`run`].
+pub fn is_preemptible() -> bool {
+    YIELDER.get().is_some()
+}
+
+/// Suspends the caller if it runs inside [`run`] and has used up its time slice.
+pub fn point() {
+    let Some(yielder) = YIELDER.get() else {
+        return;
+    };
+    if RESUMED.get().is_some_and(|at| at.elapsed() < TIME_SLICE) {
+        return;
+    }
+    YIELDER.set(None);
+    // SAFETY: it is set only while the coroutine that owns it runs, so this is that coroutine's stack.
+    unsafe { yielder.as_ref() }.suspend(Suspended::Preempted);
+    YIELDER.set(Some(yielder));
+    RESUMED.set(Some(Instant::now()));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::rt::yield_now;
+
+    fn block_on<T>(future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        loop {
+            if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
+                return output;
+            }
+        }
+    }
+
+    #[test]
+    fn a_synchronous_loop_lets_other_code_run_and_keeps_its_state() {
+        let rounds = Cell::new(0);
+        let task = async {
+            yield_now().await;
+            let mut seen = Vec::new();
+            while rounds.get() < 3 {
+                point();
+                if seen.last() != Some(&rounds.get()) {
+                    seen.push(rounds.get());
+                }
+            }
+            yield_now().await;
+            seen
+        };
+        let meanwhile = async || {
+            assert!(!is_preemptible());
+            yield_now().await;
+            rounds.update(|rounds| rounds + 1);
+        };
+        let seen = block_on(run(task, meanwhile)).unwrap();
+        assert_eq!(seen, [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_panic_reaches_the_caller() {
+        let task = run(async { panic!("a bug") }, async || ());
+        let ran = catch_unwind(AssertUnwindSafe(|| block_on(task)));
+        let panic: Box<_> = ran.map(|_: io::Result<()>| ()).unwrap_err();
+        assert_eq!(panic.downcast_ref(), Some(&"a bug"));
+        assert!(!is_preemptible());
+    }
+}

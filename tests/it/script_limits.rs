@@ -1,0 +1,219 @@
+//! The work and memory limits of scripts: settings of the whole cluster, and no harm to it.
+
+use std::time::Duration;
+
+use crate::kit::{Cluster, Connection, Server, Value, bulk, eventually, integer, ok};
+
+const ENDLESS: &str = "redis.call('incr', 'runs') while true do end";
+
+fn eval(wire: &mut Connection, script: &str) -> Value {
+    wire.call(&["EVAL", script, "0"]).unwrap()
+}
+
+fn connect(server: &Server) -> Connection {
+    Connection::open(server.port(), Duration::from_secs(900)).unwrap()
+}
+
+#[track_caller]
+fn expect_stopped(reply: &Value, setting: &str) {
+    let is_named = |text: &str| text.contains(setting) && text.contains("earlier writes stay");
+    assert!(
+        matches!(reply, Value::Error(text) if is_named(text)),
+        "{reply:?}"
+    );
+}
+
+#[test]
+fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
+    let mut server = Server::start(4, &["--script-max-work", "30000000"]);
+    let mut wire = connect(&server);
+    let count = "while true do redis.call('incr', 'count') end";
+    expect_stopped(&eval(&mut wire, count), "script-max-work (30000000)");
+    let first = wire.ask("GET count").text().parse::<u64>().unwrap();
+    assert!(first > 0 && wire.ask("SCRIPT KILL").is_error("NOTBUSY"));
+    let lower = "CONFIG SET script-max-work 10000000 script-max-memory 2mb";
+    assert_eq!(wire.ask(lower), ok());
+    expect_stopped(&eval(&mut wire, count), "script-max-work (10000000)");
+    let second = wire.ask("GET count").text().parse::<u64>().unwrap() - first;
+    assert_eq!(first.div_ceil(second + 1), 3);
+    let grow =
+        "local t = {} while true do t[redis.call('incr', 'grown')] = ('x'):rep(9000) .. #t end";
+    expect_stopped(&eval(&mut wire, grow), "script-max-memory (2097152)");
+    for bad in [
+        "script-max-work 0",
+        "script-max-memory 1",
+        "script-max-memory 4gb",
+    ] {
+        assert!(
+            wire.ask(&format!("CONFIG SET {bad}")).is_error("ERR"),
+            "{bad}"
+        );
+    }
+    for name in ["lua-time-limit", "busy-reply-threshold"] {
+        assert_eq!(wire.ask(&format!("CONFIG SET {name} 1")), ok());
+    }
+    let slow = "while os.clock() < 0.5 do end";
+    assert_eq!(wire.ask("CONFIG SET script-max-work 9000000000"), ok());
+    assert_eq!(eval(&mut wire, slow), Value::Nil);
+    eventually("the warning", || {
+        server
+            .said()
+            .contains("slow script: still running after 1 ms")
+    });
+    let before = wire.ask("MGET count grown");
+    server.kill();
+    server.begin_with(1);
+    assert_eq!(connect(&server).ask("MGET count grown"), before);
+}
+
+/// Beyond the limits that cluster version 1 has. There are three `ways` to delete the jobs.
+fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize) {
+    let server = Server::start(4, &["--durability", "low"]);
+    let mut wire = connect(&server);
+    let prefix = "bull:a-queue-with-a-name-as-long-as-applications-give-them:";
+    let fill = format!(
+        "for i = 1, {jobs} do redis.call('hset', '{prefix}' .. i, 'data', 'x') redis.call('lpush', 'wait', i) end"
+    );
+    let scripts = [
+        format!(
+            "for _, id in ipairs(redis.call('lrange', 'wait', 0, -1)) do
+               local job = '{prefix}' .. id
+               redis.call('hget', job, 'parent') redis.call('hget', job, 'alias') redis.call('del', job, job .. ':logs')
+             end redis.call('del', 'wait')"
+        ),
+        "local k = redis.call('keys', '*')
+         for i = 1, #k, 5000 do redis.call('del', unpack(k, i, math.min(i + 4999, #k))) end"
+            .into(),
+        "local at = '0' repeat
+           local page = redis.call('scan', at, 'count', 1000) at = page[1]
+           for _, key in ipairs(page[2]) do redis.call('del', key) end
+         until at == '0'"
+            .into(),
+    ];
+    for empty in &scripts[..ways] {
+        assert_eq!(eval(&mut wire, &fill), Value::Nil);
+        assert_eq!(eval(&mut wire, empty), Value::Nil, "{empty}");
+        assert_eq!(wire.ask("DBSIZE"), integer(0), "{empty}");
+    }
+    for item in [r#"{"id":7,"name":"x","tags":["a","b"]},"#, "{},"] {
+        let count = json_bytes / item.len();
+        let json = format!("[{}0]", item.repeat(count));
+        let decoded = wire.call(&["EVAL", "return #cjson.decode(ARGV[1])", "0", &json]);
+        assert_eq!(decoded.unwrap(), integer(count as i64 + 1));
+    }
+}
+
+#[test]
+fn a_large_queue_is_drained_and_large_json_decoded() {
+    large_scripts_finish(130_000, 1, 5_000_000);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
+    large_scripts_finish(1_000_000, 3, 50_000_000);
+}
+
+/// Work that keeps a node busy for `seconds`, as this machine runs now.
+fn work_for(cluster: &Cluster, seconds: u64) -> u64 {
+    let (work, mut wire) = (500_000_000, cluster.connect(0));
+    assert_eq!(
+        wire.ask(&format!("CONFIG SET script-max-work {work}")),
+        ok()
+    );
+    let begun = std::time::Instant::now();
+    expect_stopped(&eval(&mut wire, "while true do end"), "script-max-work");
+    work * seconds * 1000 / (begun.elapsed().as_millis() as u64).max(1)
+}
+
+/// Raft shares its core with the script on the leader and on one follower. The script outlasts every timeout.
+#[test]
+fn an_endless_script_causes_no_election_and_no_error() {
+    let patient = [
+        "--cluster-election-ms",
+        "1000",
+        "--cluster-heartbeat-ms",
+        "100",
+    ];
+    let mut cluster = Cluster::together(3, 1, &patient).with_cores(&[1, 1, 3]);
+    cluster.begin(3);
+    if cluster.leader() == 2 {
+        let transfer = format!("RAFT TRANSFER {}", cluster.address(0));
+        assert_eq!(cluster.connect(2).ask(&transfer), ok());
+        cluster.await_some("another leader", |cluster| {
+            (cluster.leader() != 2).then_some(())
+        });
+    }
+    let work = work_for(&cluster, 12);
+    let (follower, term) = (cluster.follower(), cluster.number(0, "raft_term"));
+    let mut wire = cluster.connect(follower);
+    assert_eq!(
+        wire.ask(&format!("CONFIG SET script-max-work {work}")),
+        ok()
+    );
+    std::thread::scope(|scope| {
+        let clients = [0, 1, 2].map(|node| {
+            let mut wire = cluster.connect(node);
+            scope.spawn(move || {
+                // Writes and reads go on from before the script until after it.
+                let mut writes = 0;
+                while wire.ask("GET runs") == Value::Nil {
+                    writes += 1;
+                    assert_eq!(wire.ask(&format!("INCR writes:{node}")), integer(writes));
+                }
+                assert_eq!(wire.ask("GET runs"), bulk("1"));
+            })
+        });
+        expect_stopped(&eval(&mut wire, ENDLESS), "script-max-work");
+        clients.into_iter().for_each(|one| one.join().unwrap());
+    });
+    // The followers do not run this one.
+    let read = ["EVAL_RO", "while true do end", "0"];
+    let mut leader = cluster.connect(cluster.leader());
+    leader.send(&crate::kit::command(&read)).unwrap();
+    while leader.is_quiet() {
+        assert!(matches!(wire.ask("INCR more"), Value::Int(_)));
+    }
+    expect_stopped(&leader.reply().unwrap(), "script-max-work");
+    let library = ["FUNCTION", "LOAD", "#!lua name=l\nwhile true do end"];
+    let loaded = wire.call(&library).unwrap();
+    assert!(
+        loaded.is_error("ERR Error registering functions: FUNCTION LOAD timeout"),
+        "{loaded:?}"
+    );
+    cluster.expect_equal_digests();
+    for node in 0..3 {
+        assert_eq!(cluster.number(node, "raft_term"), term, "node {node}");
+    }
+}
+
+/// A node of the previous release would stop at a setting that it does not know.
+#[test]
+fn the_settings_wait_for_cluster_version_2() {
+    let old = Some(("QUORATE_SPEAKS", "1"));
+    let mut cluster = Cluster::together(3, 1, &[]);
+    let peers = cluster.peers(3);
+    let own = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
+    cluster.start_with(0, &own, None);
+    cluster.start_with(1, &own, None);
+    cluster.start_with(2, &own[..2], old);
+    cluster.wait_for_all(3);
+    let mut wire = cluster.connect(0);
+    let refused = wire.ask("CONFIG SET script-max-memory 100mb");
+    assert!(
+        matches!(&refused, Value::Error(text) if text.contains("version 2")),
+        "{refused:?}"
+    );
+    let default = wire.ask("CONFIG GET script-max-work");
+    assert_eq!(default.elements()[1], bulk("20000000000"));
+    let publish = "return redis.call('publish', 'c', 'm')";
+    assert!(eval(&mut wire, publish).is_error("ERR This Redis command is not allowed"));
+    cluster.stop(2);
+    cluster.start(2, &[]);
+    eventually("version 2", || {
+        cluster.field(0, "raft_cluster_version") == "2"
+    });
+    assert_eq!(wire.ask("CONFIG SET script-max-memory 100mb"), ok());
+    assert!(matches!(eval(&mut wire, publish), Value::Int(_)));
+    cluster.expect_equal_digests();
+}
