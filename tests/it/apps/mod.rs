@@ -128,6 +128,32 @@ fn ioredis_with_node_redis() {
     works(&node(), "two_clients.js");
 }
 
+/// For applications whose scripts publish.
+fn works_everywhere(interpreter: &Path, script: &str) {
+    works(interpreter, script);
+    works_through_a_follower(interpreter, script);
+}
+
+#[test]
+fn bull() {
+    works_everywhere(&node(), "bull_jobs.js");
+}
+
+#[test]
+fn bottleneck() {
+    works_everywhere(&node(), "bottleneck_limits.js");
+}
+
+#[test]
+fn bee_queue() {
+    works_everywhere(&node(), "bee_queue_jobs.js");
+}
+
+#[test]
+fn pydocket() {
+    works_everywhere(&python(), "docket_tasks.py");
+}
+
 #[test]
 fn celery_survives_the_leader() {
     survives(&python(), "celery_jobs.py", Finding::Themselves);
