@@ -101,7 +101,7 @@ pub struct Startup {
     pub is_recovering: bool,
     /// The node serves.
     pub is_serving: bool,
-    /// Since when.
+    /// Since when, on the steady clock.
     pub served_ms: u64,
     /// It began to, and this core's wires have not been told.
     pub is_news: bool,
@@ -122,7 +122,7 @@ impl Startup {
     /// The node serves from now on.
     pub fn serve(&mut self) {
         (self.is_news, self.is_serving) = (true, true);
-        self.served_ms = clock::now_ms();
+        self.served_ms = clock::steady_ms();
     }
 }
 

@@ -2,6 +2,7 @@
 //! asked.
 
 use crate::catalog::Catalog;
+use crate::clock;
 use crate::command::mutation::Trailer;
 use crate::command::{
     Flags, Group, REFUSED, Route, Spec, by_id, mutation, own, permits, queued_command,
@@ -62,7 +63,7 @@ impl Engine {
     /// Of a request whose user nobody knows yet: it waits while the node may still hear from its cluster, as a
     /// write waits for a leader. None where it has waited long enough.
     pub(super) fn await_users(&self, client: &mut Client) -> Option<Flow> {
-        let waited_ms = self.now_ms.saturating_sub(self.startup.served_ms);
+        let waited_ms = clock::steady_ms().saturating_sub(self.startup.served_ms);
         client.is_postponed = !self.knows_users() && waited_ms < BATCH_PATIENCE_MS;
         client.is_postponed.then_some(Flow::Wait)
     }
