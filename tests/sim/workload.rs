@@ -32,9 +32,21 @@ pub struct Refusal {
     pub why: String,
 }
 
+/// A node whose disk failed refuses every write at once until it is restarted, so its clients back off.
+const FAILED_DISK_BACKOFF: Duration = Duration::from_millis(500);
+
+impl Refusal {
+    fn is_of_failed_disk(&self) -> bool {
+        self.why.starts_with("MISCONF") && self.why.contains("input/output error")
+    }
+}
+
 /// What a reply says of a request.
 fn judge(cluster: &Cluster, reply: Result<Reply, String>, request: &str) -> Result<Reply, Refusal> {
-    let refused = |kind, why| Err(Refusal { kind, why });
+    let refused = |kind, why: String| {
+        tracing::debug!("refused: {why}");
+        Err(Refusal { kind, why })
+    };
     match reply {
         Err(why) => refused(Kind::Info, why),
         Ok(Reply::Error(error)) => {
@@ -75,6 +87,9 @@ impl Worker {
                 let mut known = true;
                 while known && !self.stop.get() && sim::below(40) > 0 {
                     let asked = self.once(&session).await;
+                    if asked.as_ref().is_err_and(Refusal::is_of_failed_disk) {
+                        rt::sleep(FAILED_DISK_BACKOFF).await;
+                    }
                     known = !asked.is_err_and(|refusal| refusal.kind == Kind::Info);
                     self.think().await;
                 }
