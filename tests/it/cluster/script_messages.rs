@@ -38,8 +38,9 @@ fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection
     let by_key = "return redis.call('publish', KEYS[1], 'm')";
     let computed = "return redis.call('PUBLISH', KEYS[1] .. 's', 'm')";
     let as_redisson = "return redis.call(ARGV[1], ARGV[2], 'm')";
-    assert_eq!(seen(by_key, &["1", "news"]), ":0");
-    assert_eq!(seen(computed, &["1", "new"]), ":0");
+    // Other channels than below: a lagging node may apply these after its clients have subscribed.
+    assert_eq!(seen(by_key, &["1", "early"]), ":0");
+    assert_eq!(seen(computed, &["1", "early"]), ":0");
     // Some land on other cores.
     let mut plain: Vec<_> = (0..6)
         .map(|at| subscriber(connect(at % 3), "SUBSCRIBE news"))
