@@ -2,14 +2,45 @@
 
 use std::path::Path;
 
-use crate::remote::Place;
-use crate::tls;
+use crate::remote::{Place, Url};
+use crate::tls::{self, Shown};
 
-/// Options that say how to get into a server, for all programs.
-const OF_PLACES: [&str; 3] = ["--user", "--pass", "--cacert"];
+use super::status::ALLOW_PARTIAL;
 
-/// Where `redis-cli` looks for a password as well.
+/// Connection options that take a value. Every tool has them.
+const CONNECTION: [&str; 7] = [
+    "--user",
+    "--pass",
+    "--cacert",
+    "--cacertdir",
+    "--cert",
+    "--key",
+    "--key-pass",
+];
+
+/// A tool that reads from one server and writes to another takes this as a flag. It then has every connection
+/// option a second time, with this prefix.
+const SOURCE_TLS: &str = "--source-tls";
+const SOURCE: &str = "--source-";
+
+/// Passwords in the environment. `redis-cli` reads the first.
 const PASSWORD: &str = "REDISCLI_AUTH";
+const SOURCE_PASSWORD: &str = "QUORATE_SOURCE_AUTH";
+
+/// The end of every tool's `--help`.
+const COMMON_USAGE: &str = "\
+A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).
+  --user, --pass             credentials; also REDISCLI_AUTH in the environment
+  --tls                      connect with TLS
+  --cacert, --cacertdir      trusted authorities; the system's by default
+  --cert, --key, --key-pass  a client certificate
+  --allow-partial            accept omissions: name them, but exit with status 0
+
+Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
+
+const SOURCE_USAGE: &str = "\
+The source takes the connection options below as --source-user, --source-tls and so on, and its password from
+QUORATE_SOURCE_AUTH. It uses the target's certificates unless it has its own.";
 
 /// Words and options, in order.
 pub struct Arguments {
@@ -35,18 +66,28 @@ impl Arguments {
             options: Vec::new(),
         };
         let wrong = |why: &str| Err(format!("{why}\n\n{usage}"));
+        let has_source = flags.contains(&SOURCE_TLS);
+        let is_connection = |name: &str| {
+            let of_source = name.strip_prefix(SOURCE).filter(|_| has_source);
+            let bare = of_source.unwrap_or(&name[2..]);
+            CONNECTION.iter().any(|option| &option[2..] == bare)
+        };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let name = arg.as_str();
             if ["-h", "--help"].contains(&name) {
-                println!("{usage}");
+                println!("{usage}\n");
+                if has_source {
+                    println!("{SOURCE_USAGE}");
+                }
+                println!("{COMMON_USAGE}");
                 std::process::exit(0);
             }
             if !name.starts_with("--") {
                 found.words.push(arg.clone());
-            } else if flags.contains(&name) || name == "--tls" {
+            } else if flags.contains(&name) || name == "--tls" || name == ALLOW_PARTIAL {
                 found.options.push((arg.clone(), String::new()));
-            } else if values.contains(&name) || OF_PLACES.contains(&name) {
+            } else if values.contains(&name) || is_connection(name) {
                 let Some(value) = args.next() else {
                     return wrong(&format!("{name} needs a value"));
                 };
@@ -91,14 +132,7 @@ impl Arguments {
     /// # Errors
     /// As [`Arguments::place`].
     pub fn source(&self, text: &str) -> Result<Place, String> {
-        let mut place = Place::parse(text)?;
-        place.user = self.value("--source-user").map(Into::into);
-        place.password = self.value("--source-pass").map(Into::into);
-        if self.has("--source-tls") {
-            let authorities = self.value("--cacert").map(Path::new);
-            place.tls = Some(tls::client(authorities, None, None)?);
-        }
-        Ok(place)
+        self.server(text, SOURCE, SOURCE_PASSWORD)
     }
 
     /// The server that a word names, with what the options say of the way in.
@@ -106,14 +140,46 @@ impl Arguments {
     /// # Errors
     /// What is wrong with it, or with the files.
     pub fn place(&self, text: &str) -> Result<Place, String> {
-        let mut place = Place::parse(text)?;
-        place.user = self.value("--user").map(Into::into);
-        place.password = self.value("--pass").map(Into::into);
-        place.password = place.password.or_else(|| std::env::var(PASSWORD).ok());
-        if self.has("--tls") {
-            let authorities = self.value("--cacert").map(Path::new);
-            place.tls = Some(tls::client(authorities, None, None)?);
+        self.server(text, "--", PASSWORD)
+    }
+
+    fn server(&self, text: &str, prefix: &str, variable: &str) -> Result<Place, String> {
+        let url = Url::parse(text)?;
+        if url
+            .as_ref()
+            .is_some_and(|url| url.db.is_some_and(|db| db != 0))
+        {
+            return Err("a database number in the URL is not supported here".into());
         }
+        let wants_tls = url.as_ref().is_some_and(|url| url.wants_tls);
+        let mut place = url.map_or_else(|| Place::parse(text), |url| Ok(url.place))?;
+        let own = |name: &str| self.value(&format!("{prefix}{name}"));
+        place.user = own("user").map(Into::into).or(place.user);
+        place.password = own("pass").map(Into::into).or(place.password);
+        place.password = place.password.or_else(|| std::env::var(variable).ok());
+        if !wants_tls && own("tls").is_none() {
+            return Ok(place);
+        }
+        // Options that belong together come from one side.
+        let group = |names: &[&str]| match names.iter().any(|name| own(name).is_some()) {
+            true => prefix,
+            false => "--",
+        };
+        let (trust, identity) = (group(&["cacert", "cacertdir"]), group(&["cert", "key"]));
+        let value = |prefix: &str, name: &str| self.value(&format!("{prefix}{name}"));
+        let path = |prefix: &str, name: &str| value(prefix, name).map(Path::new);
+        let shown = match (path(identity, "cert"), path(identity, "key")) {
+            (None, None) => None,
+            (None, Some(_)) => return Err(format!("{identity}key needs {identity}cert")),
+            (Some(certificate), key) => Some(Shown {
+                certificate,
+                // One PEM file may hold both.
+                key: key.unwrap_or(certificate),
+                password: value(identity, "key-pass"),
+            }),
+        };
+        let (file, folder) = (path(trust, "cacert"), path(trust, "cacertdir"));
+        place.tls = Some(tls::client(file, folder, shown)?);
         Ok(place)
     }
 }

@@ -5,6 +5,7 @@ use crate::clock;
 
 use super::arguments::Arguments;
 use super::export::export;
+use super::status::Failure;
 
 const USAGE: &str = "\
 usage: quorate backup --from HOST:PORT FOLDER
@@ -18,10 +19,10 @@ environment says who asks there, as for AWS' own programs (AWS_ACCESS_KEY_ID, AW
 
 A node makes backups by itself with the setting backup-dir.";
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &["--from", "--keep"], USAGE)?;
     let Some(from) = arguments.value("--from") else {
-        return Err(format!("--from says whose data it is\n\n{USAGE}"));
+        return Err(format!("--from says whose data it is\n\n{USAGE}").into());
     };
     let keep = arguments.number("--keep")?;
     if keep == Some(0) {
@@ -32,7 +33,7 @@ pub fn run(args: &[String]) -> Result<(), String> {
     let copied = export(&arguments.place(from)?, &place, &name)?;
     println!("{}: {copied}", place.path(&name).display());
     match keep {
-        Some(keep) => place.keep(keep as usize),
+        Some(keep) => Ok(place.keep(keep as usize)?),
         None => Ok(()),
     }
 }

@@ -10,6 +10,7 @@ use crate::value::{EncodingLimits, StreamId, ValueRef};
 
 use super::arguments::Arguments;
 use super::progress::Progress;
+use super::status::Failure;
 
 const USAGE: &str = "\
 usage: quorate compare HOST:PORT HOST:PORT
@@ -35,7 +36,7 @@ const SHOWN_MAX: u64 = 20;
 /// answer takes.
 const CLOSE_MS: u64 = 2000;
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let values = ["--sample", "--source-user", "--source-pass"];
     let arguments = Arguments::read(args, 2, &["--source-tls"], &values, USAGE)?;
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
@@ -85,7 +86,7 @@ pub fn run(args: &[String]) -> Result<(), String> {
             println!("{} keys compared, all the same", keys - unknown);
             Ok(())
         }
-        _ => Err(format!("{different} differences in {keys} keys")),
+        _ => Err(format!("{different} differences in {keys} keys").into()),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::remote::Remote;
 
 use super::arguments::Arguments;
+use super::status::Failure;
 
 const USAGE: &str = "\
 usage: quorate cutover SOURCE:PORT TARGET:PORT
@@ -23,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// is less: the switch needs the rest.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let values = ["--hold", "--source-user", "--source-pass"];
     let arguments = Arguments::read(args, 2, &["--source-tls"], &values, USAGE)?;
     let hold_s = arguments.number("--hold")?.unwrap_or(30);
@@ -32,9 +33,9 @@ pub fn run(args: &[String]) -> Result<(), String> {
     let mut to = arguments.place(target)?.connect(PATIENCE)?;
     let phase = field(&mut to, "quorate_source_phase")?;
     if phase != "following" {
-        return Err(format!(
-            "{target} does not follow a source yet: its phase is '{phase}'"
-        ));
+        return Err(
+            format!("{target} does not follow a source yet: its phase is '{phase}'").into(),
+        );
     }
     let hold = Duration::from_secs(hold_s.max(1));
     let begun = Instant::now();
@@ -46,7 +47,7 @@ pub fn run(args: &[String]) -> Result<(), String> {
     if let Err(why) = wait_for(&mut to, end, CAUGHT_UP_WITHIN.min(hold / 2)) {
         // Nothing has changed: writes go on where they did.
         let _ = ask(&mut from, &["CLIENT", "UNPAUSE"]);
-        return Err(format!("{why}; {source} goes on as before"));
+        return Err(format!("{why}; {source} goes on as before").into());
     }
     let left = hold.saturating_sub(begun.elapsed());
     let patience = to.set_patience(Some(left.max(Duration::from_millis(1))));

@@ -12,6 +12,7 @@ use crate::remote::{Place as Server, synchronize};
 use super::arguments::Arguments;
 use super::json::write_line;
 use super::progress::Progress;
+use super::status::Failure;
 
 const USAGE: &str = "\
 usage: quorate export --from HOST:PORT FILE
@@ -24,10 +25,10 @@ Writes an RDB file that Redis and Valkey load. Reads and writes go on meanwhile.
 /// How long the node may be silent: it may have to write a checkpoint first.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &["--from", "--format"], USAGE)?;
     let Some(from) = arguments.value("--from") else {
-        return Err(format!("--from says whose data it is\n\n{USAGE}"));
+        return Err(format!("--from says whose data it is\n\n{USAGE}").into());
     };
     let (from, path) = (arguments.place(from)?, &arguments.words[0]);
     match arguments.value("--format") {
@@ -36,8 +37,8 @@ pub fn run(args: &[String]) -> Result<(), String> {
             println!("exported: {}", export(&from, &place, &name)?);
             Ok(())
         }
-        Some("jsonl") => export_json(&from, Path::new(path)),
-        Some(other) => Err(format!("--format {other}: there are rdb and jsonl")),
+        Some("jsonl") => Ok(export_json(&from, Path::new(path))?),
+        Some(other) => Err(format!("--format {other}: there are rdb and jsonl").into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `quorate import` and `quorate restore`.
+//! `quorate import`.
 //!
 //! Keys of an RDB file replace those of their names, so that an import that broke off goes on where it was. Of an
 //! AOF that cannot be said: its commands are carried out as they stand.
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::backup::{self, Place};
+use crate::backup;
 use crate::clock;
 use crate::command::{as_client_commands, resolve};
 use crate::config::Durability;
@@ -26,6 +26,7 @@ use super::pipeline::Pipeline;
 use super::postponed::{expire, postpone, postponed};
 use super::postponed_fields::{postpone_value, postponed_dump};
 use super::progress::Progress;
+use super::status::{Failure, Omissions};
 
 const USAGE: &str = "\
 usage: quorate import FILE --to HOST:PORT     into a running server or cluster
@@ -40,50 +41,34 @@ are replaced.
   --user, --pass   who asks; also REDISCLI_AUTH in the environment
   --tls, --cacert  for a server that encrypts";
 
-const RESTORE_USAGE: &str = "\
-usage: quorate restore BACKUP --dir DIRECTORY
-
-Makes a new directory of a backup, for a node to start with. Others join that node. Of a folder, or of
-s3://bucket/folder, it takes the newest backup.";
-
 /// How long the server may be silent: a large value takes its time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let flags = ["--restart", "--flush"];
     let values = ["--to", "--dir", "--db", "--match"];
     let arguments = Arguments::read(args, 1, &flags, &values, USAGE)?;
-    import(&arguments, Path::new(&arguments.words[0]), USAGE)
-}
-
-pub fn restore(args: &[String]) -> Result<(), String> {
-    let arguments = Arguments::read(args, 1, &[], &["--dir"], RESTORE_USAGE)?;
-    let word = &arguments.words[0];
-    if word.ends_with(".rdb") || Path::new(word).is_file() {
-        return import(&arguments, Path::new(word), RESTORE_USAGE);
-    }
-    let place = Place::at(word)?;
-    let newest = place.backups()?.pop();
-    let newest = newest.ok_or_else(|| format!("{word}: there is no backup"))?;
-    println!("restoring {newest}");
-    import(&arguments, &place.path(&newest), RESTORE_USAGE)
-}
-
-fn import(arguments: &Arguments, path: &Path, usage: &str) -> Result<(), String> {
-    let files = files(path)?;
-    let found = look_through(&files)?;
+    let path = Path::new(&arguments.words[0]);
     match (arguments.value("--to"), arguments.value("--dir")) {
         (Some(to), None) => {
+            let files = files(path)?;
+            let found = look_through(&files)?;
             if let Some(what) = found.empties.as_ref().filter(|_| !arguments.has("--flush")) {
-                return Err(format!("{what} would empty {to}: say --flush where it may"));
+                return Err(format!("{what} would empty {to}: say --flush where it may").into());
             }
             let place = arguments.place(to)?;
-            take_in(arguments, &files, &found, &place, to)
+            take_in(&arguments, &files, &found, &place, to)?.conclude(&arguments)
         }
-        (None, Some(directory)) => into_directory(arguments, &files, &found, directory),
-        _ => Err(format!("either --to or --dir says where to\n\n{usage}")),
+        (None, Some(directory)) => into_directory(&arguments, path, directory, &|_, _, _| Ok(())),
+        _ => Err(format!("either --to or --dir says where to\n\n{USAGE}").into()),
     }
 }
+
+/// The auxiliary fields of an RDB file: name and value.
+pub type AuxFields = [(Vec<u8>, Vec<u8>)];
+
+/// Runs on the node of a new directory after the keys have arrived, before its checkpoint.
+pub type Finish<'f> = dyn Fn(&Node, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
 /// What the files hold.
 #[derive(Default)]
@@ -94,6 +79,7 @@ struct Found {
     has_commands: bool,
     /// What in them removes all keys.
     empties: Option<String>,
+    aux: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// Reads all files to their ends.
@@ -106,6 +92,9 @@ fn look_through(files: &[PathBuf]) -> Result<Found, String> {
         let length = each_piece(file, |piece, at| {
             found.pieces += 1;
             progress.tell(found.pieces, before + at);
+            if let Piece::Item(Item::About(name, value), _) = piece {
+                found.aux.push((name.to_vec(), value.to_vec()));
+            }
             if let Piece::Command(args) = piece {
                 found.has_commands = true;
                 if args.is(0, "flushall") || args.is(0, "flushdb") {
@@ -123,18 +112,20 @@ fn look_through(files: &[PathBuf]) -> Result<Found, String> {
 }
 
 /// Starts a node on a new directory, has it take all in, and stops it.
-fn into_directory(
+pub fn into_directory(
     arguments: &Arguments,
-    files: &[PathBuf],
-    found: &Found,
+    source: &Path,
     directory: &str,
-) -> Result<(), String> {
+    finish: &Finish<'_>,
+) -> Result<(), Failure> {
+    let files = &files(source)?;
+    let found = &look_through(files)?;
     let named = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
     let path = Path::new(directory);
     if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
         let text =
             "it is not empty: name a new directory, or import into the running node with --to";
-        return Err(named(&text));
+        return Err(named(&text).into());
     }
     fs::create_dir_all(path).map_err(|error| named(&error))?;
     // A path of a Unix socket is short.
@@ -150,9 +141,10 @@ fn into_directory(
     let place = Server::parse(&socket)?;
     let taken = take_in(arguments, files, found, &place, directory);
     // With a checkpoint, the node that is started with it need not carry all out again.
-    let saved = taken.and_then(|()| {
+    let saved = taken.and_then(|mut omissions| {
+        finish(&node, &found.aux, &mut omissions)?;
         let saved = node.execute(["SAVE"]).wait();
-        saved.map(drop).map_err(|error| named(&error))
+        saved.map(|_| omissions).map_err(|error| named(&error))
     });
     let ended = node.stop().wait().map_err(|error| named(&error));
     let _ = fs::remove_file(&socket);
@@ -160,9 +152,10 @@ fn into_directory(
         // Half of it is of no use to anybody.
         let _ = fs::remove_dir_all(path);
     }
-    saved.and(ended)?;
+    let omissions = saved?;
+    ended?;
     println!("start a node with it: quorate --dir {directory}");
-    Ok(())
+    omissions.conclude(arguments)
 }
 
 fn take_in(
@@ -171,7 +164,7 @@ fn take_in(
     found: &Found,
     place: &Server,
     target: &str,
-) -> Result<(), String> {
+) -> Result<Omissions, String> {
     let is_resumable =
         !found.has_commands && arguments.has("--to") && !backup::is_remote(&files[0]);
     let bookmark = Bookmark::of(&files[0], target, found.bytes, arguments);
@@ -227,7 +220,7 @@ fn take_in(
         bookmark.remove();
     }
     import.report();
-    Ok(())
+    Ok(Omissions::default())
 }
 
 /// How far an import has come that may break off, in a file beside the one that is imported.

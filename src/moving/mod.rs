@@ -4,7 +4,7 @@
 //! | word | what it does | file |
 //! |---|---|---|
 //! | `import` | RDB and AOF files into a running cluster, or into a new directory | `import.rs` |
-//! | `restore` | the same for a backup, into a new directory | `import.rs` |
+//! | `restore` | the same for a backup, into a new directory | `restore.rs` |
 //! | `export` | a running node's data into an RDB file, or as JSON | `export.rs` |
 //! | `backup` | the same into a folder or a bucket, of which the newest stay | `backup.rs` |
 //! | `verify` | reads a file to its end | `verify.rs` |
@@ -13,7 +13,8 @@
 //!
 //! Invariants
 //! - A file is read to its end before anything of it is written anywhere: what is wrong with it is said first.
-//! - What cannot be taken is counted and named, and does not stop the rest.
+//! - What cannot be taken is counted and named, and does not stop the rest. The status is then not 0
+//!   (`status.rs`).
 //!
 //! Not done here: following a running Redis (`follow/`), the format (`rdb/`).
 
@@ -29,18 +30,22 @@ mod pipeline;
 mod postponed;
 mod postponed_fields;
 mod progress;
+mod restore;
+mod status;
 mod verify;
 
 use std::process::ExitCode;
 
 use crate::value::own::carry_others;
 
+use status::Failure;
+
 /// What one of these programs does. Its error is one line for people.
-type Program = fn(&[String]) -> Result<(), String>;
+type Program = fn(&[String]) -> Result<(), Failure>;
 
 const PROGRAMS: &[(&str, Program)] = &[
     ("import", import::run),
-    ("restore", import::restore),
+    ("restore", restore::run),
     ("export", export::run),
     ("backup", backup::run),
     ("verify", verify::run),
@@ -55,9 +60,9 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
     carry_others();
     Some(match program(rest) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("quorate {word}: {why}");
-            ExitCode::FAILURE
+        Err(failure) => {
+            eprintln!("quorate {word}: {}", failure.message());
+            failure.status()
         }
     })
 }

@@ -8,13 +8,14 @@ use crate::value::EncodingLimits;
 
 use super::arguments::Arguments;
 use super::pieces::{Piece, each_piece, files};
+use super::status::Failure;
 
 const USAGE: &str = "\
 usage: quorate verify FILE
 
 Reads a backup, an RDB file, an AOF or the folder appendonlydir to its end: checksums, and every value.";
 
-pub fn run(args: &[String]) -> Result<(), String> {
+pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &[], USAGE)?;
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for file in files(Path::new(&arguments.words[0]))? {

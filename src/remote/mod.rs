@@ -9,6 +9,7 @@
 
 mod answer;
 mod place;
+mod url;
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -22,6 +23,7 @@ use crate::resp::reply_bytes;
 
 pub use answer::Answer;
 pub use place::Place;
+pub use url::Url;
 
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 64 * 1024;

@@ -39,6 +39,15 @@ impl Outcome {
         assert_eq!(self.status.code(), Some(1), "{}", self.said);
         self.said
     }
+
+    /// Its output.
+    ///
+    /// # Panics
+    /// Unless it finished and left something out.
+    fn expect_incomplete(self) -> String {
+        assert_eq!(self.status.code(), Some(3), "{}", self.said);
+        self.said
+    }
 }
 
 /// Runs `quorate` with these arguments until it ends.

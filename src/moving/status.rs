@@ -1,0 +1,114 @@
+//! The exit status of a tool: 0 only if everything arrived.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use super::arguments::Arguments;
+
+/// The flag that accepts omissions.
+pub const ALLOW_PARTIAL: &str = "--allow-partial";
+
+/// Examples that are printed for each reason.
+const EXAMPLES_MAX: usize = 10;
+
+/// Distinct reasons that are kept apart. Error replies may quote a key, so there is no natural bound.
+const REASONS_MAX: usize = 100;
+
+/// Bytes of a key that are printed.
+const KEY_BYTES_MAX: usize = 128;
+
+/// Why a tool's status is not 0.
+#[derive(Debug)]
+pub enum Failure {
+    /// Status 1: it failed, or refused to start.
+    Error(String),
+    /// Status 3: it ran to the end, but left something out.
+    Incomplete(String),
+}
+
+impl Failure {
+    pub fn message(&self) -> &str {
+        match self {
+            Failure::Error(text) | Failure::Incomplete(text) => text,
+        }
+    }
+
+    pub fn status(&self) -> ExitCode {
+        match self {
+            Failure::Error(_) => ExitCode::FAILURE,
+            Failure::Incomplete(_) => ExitCode::from(3),
+        }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Failure {
+        Failure::Error(text)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(text: &str) -> Failure {
+        Failure::Error(text.into())
+    }
+}
+
+/// What a tool has left out: a count and the first examples for each reason.
+#[derive(Debug, Default)]
+pub struct Omissions {
+    reasons: BTreeMap<String, (u64, Vec<String>)>,
+}
+
+impl Omissions {
+    /// Records one omission. `example` is called for the first few of a reason.
+    pub fn add(&mut self, reason: &str, example: impl FnOnce() -> String) {
+        let is_kept = self.reasons.len() < REASONS_MAX || self.reasons.contains_key(reason);
+        let reason = if is_kept { reason } else { "other reasons" };
+        let (count, examples) = self.reasons.entry(reason.into()).or_default();
+        *count += 1;
+        if examples.len() < EXAMPLES_MAX {
+            examples.extend(Some(example()).filter(|text| !text.is_empty()));
+        }
+    }
+
+    /// Records a key that is left out.
+    pub fn add_key(&mut self, reason: &str, db: u64, key: &[u8]) {
+        self.add(reason, || show_key(db, key));
+    }
+
+    /// Names the omissions on standard error.
+    ///
+    /// # Errors
+    /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
+    pub fn conclude(&self, arguments: &Arguments) -> Result<(), Failure> {
+        for (reason, (count, examples)) in &self.reasons {
+            eprintln!("left out: {count} x {reason}");
+            for example in examples {
+                eprintln!("  {example}");
+            }
+        }
+        let total: u64 = self.reasons.values().map(|(count, _)| count).sum();
+        match total == 0 || arguments.has(ALLOW_PARTIAL) {
+            true => Ok(()),
+            false => Err(Failure::Incomplete(format!(
+                "incomplete: {total} left out; {ALLOW_PARTIAL} accepts that"
+            ))),
+        }
+    }
+}
+
+/// A key for a message: as text where it is UTF-8, and shortened.
+pub fn show_key(db: u64, key: &[u8]) -> String {
+    let mut shown = String::new();
+    for chunk in key[..key.len().min(KEY_BYTES_MAX)].utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character.is_control() {
+                true => shown.extend(character.escape_default()),
+                false => shown.push(character),
+            }
+        }
+        shown.push_str(&chunk.invalid().escape_ascii().to_string());
+    }
+    let more = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
+    format!("database {db}: '{shown}{more}'")
+}
