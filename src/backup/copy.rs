@@ -53,14 +53,14 @@ impl<R: Read> Read for Passing<R> {
     }
 }
 
-/// Copies the file that `from` begins with. `told` hears now and then of how many keys and bytes there are.
+/// Copies the file that `from` begins with. `each` gets every item, with the keys and bytes before it.
 ///
 /// # Errors
 /// Which of the two sides failed, and why.
 pub fn copy(
     from: impl Read,
     target: Box<dyn Target>,
-    told: &mut dyn FnMut(u64, u64),
+    each: &mut dyn FnMut(&Item<'_>, Copied),
 ) -> Result<Copied, String> {
     let damaged = |damage: Damage| format!("what comes from the server: {damage}");
     let passing = Passing {
@@ -73,13 +73,15 @@ pub fn copy(
     let mut reader = FileReader::new(passing).map_err(damaged)?;
     let mut keys = 0;
     let end = loop {
+        let bytes = reader.position();
         match reader.next_item() {
             Ok(Item::End) => break Ok(()),
-            Ok(Item::Entry(entry)) => keys += u64::from(!entry.continues),
-            Ok(_) => {}
+            Ok(item) => {
+                each(&item, Copied { keys, bytes });
+                keys += u64::from(matches!(item, Item::Entry(entry) if !entry.continues));
+            }
             Err(damage) => break Err(damage),
         }
-        told(keys, reader.position());
     };
     let bytes = reader.position();
     let (_, mut passing) = reader.into_rest();
@@ -113,7 +115,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let place = Place::at(folder.path().to_str().unwrap()).unwrap();
         let whole = file();
-        let write = |bytes: &[u8]| place.write("a.rdb", Cursor::new(bytes), &mut |_, _| {});
+        let write = |bytes: &[u8]| place.write("a.rdb", Cursor::new(bytes));
         let copied = write(&[&whole[..], b"what follows"].concat()).unwrap();
         assert_eq!((copied.keys, copied.bytes), (1, whole.len() as u64));
         let path = folder.path().join("a.rdb");

@@ -1,8 +1,9 @@
 //! One file that is written, on this machine.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// What the name of a file ends with that is not whole yet.
@@ -16,6 +17,15 @@ pub trait Target: Write {
     fn finish(&mut self) -> io::Result<()>;
 }
 
+/// Who may read a new local file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Whoever the umask allows.
+    Default,
+    /// Its owner only: it holds password hashes.
+    Owner,
+}
+
 /// A file of this machine.
 pub struct LocalFile {
     file: BufWriter<File>,
@@ -25,9 +35,17 @@ pub struct LocalFile {
 
 impl LocalFile {
     /// Begins one, in a folder that is made where there is none.
-    pub fn create(path: &Path) -> io::Result<LocalFile> {
+    pub fn create(path: &Path, access: Access) -> io::Result<LocalFile> {
         fs::create_dir_all(folder(path))?;
-        let file = File::create(partial(path))?;
+        let mode = match access {
+            Access::Default => 0o666,
+            Access::Owner => 0o600,
+        };
+        // A leftover would keep its own mode. If it cannot be removed, the next line fails.
+        let _ = fs::remove_file(partial(path));
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create_new(true).mode(mode);
+        let file = file.open(partial(path))?;
         Ok(LocalFile {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
             path: path.to_path_buf(),

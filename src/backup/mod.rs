@@ -4,6 +4,7 @@
 //! mod.rs     a place, and which backups are there
 //! copy.rs    a file on its way there from a server
 //! file.rs    one file, here or in a bucket
+//! output.rs  where an export goes: also pipes, and compression
 //! bucket.rs  a bucket
 //! https.rs   the way to one
 //! ```
@@ -19,6 +20,7 @@ mod bucket;
 mod copy;
 mod file;
 mod https;
+mod output;
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -26,10 +28,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bucket::Bucket;
-use file::PARTIAL;
-pub use file::{LocalFile, Target};
+use file::{LocalFile, PARTIAL};
 
-pub use copy::Copied;
+pub use copy::{Copied, copy};
+pub use file::{Access, Target};
+pub use output::Output;
 
 /// What the name of a bucket begins with.
 const S3: &str = "s3://";
@@ -131,28 +134,28 @@ impl Place {
         Ok(names.flatten().collect())
     }
 
-    /// Writes the RDB file that comes. `told` hears now and then of how many keys and bytes it has.
+    /// Starts a file. It replaces one of that name once it is finished.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn create(&self, name: &str, access: Access) -> Result<Box<dyn Target>, String> {
+        Ok(match self {
+            Place::Folder(folder) => {
+                let file = LocalFile::create(&folder.join(name), access);
+                Box::new(file.map_err(|error| error.to_string())?)
+            }
+            Place::Bucket(bucket, folder) => Box::new(bucket.write(folder, name)?),
+        })
+    }
+
+    /// Writes the RDB file that comes as a backup.
     ///
     /// # Errors
     /// What went wrong, in one line. A file that had the name before stays then.
-    pub fn write(
-        &self,
-        name: &str,
-        from: impl Read,
-        told: &mut dyn FnMut(u64, u64),
-    ) -> Result<Copied, String> {
-        let path = self.path(name);
-        let target: Result<Box<dyn Target>, String> = match self {
-            Place::Folder(_) => LocalFile::create(&path)
-                .map(|file| Box::new(file) as _)
-                .map_err(|error| error.to_string()),
-            Place::Bucket(bucket, folder) => {
-                let upload = bucket.write(folder, name);
-                upload.map(|upload| Box::new(upload) as _)
-            }
-        };
-        let copied = target.and_then(|target| copy::copy(from, target, told));
-        copied.map_err(|why| format!("{}: {why}", path.display()))
+    pub fn write(&self, name: &str, from: impl Read) -> Result<Copied, String> {
+        let target = self.create(name, Access::Owner);
+        let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
+        copied.map_err(|why| format!("{}: {why}", self.path(name).display()))
     }
 
     /// Leaves the newest `count` backups, and all else that is there.

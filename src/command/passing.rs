@@ -12,7 +12,8 @@
 //!
 //! The last way is right for every command, but long where a collection is. Of scripts, transactions and an
 //! application's own commands, each command in them is told. All that is told is known to Redis 7.0, but for fields
-//! that expire: those are to 7.4.
+//! that expire: those are to 7.4. A `RESTORE` payload is lossless here; `node/replicas/translate.rs` rewrites it for
+//! a replica that cannot read its type.
 //!
 //! A replica keeps a key that is past its expiry until it is told, and a command of its source finds it there. So
 //! what a command has found to be over is deleted before the command is told.
@@ -21,7 +22,7 @@
 
 use crate::keyspace::{Change, EntryRef, Event};
 use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{FUNCTIONS_VERSION, Form, seal, unseal};
+use crate::rdb::{FUNCTIONS_VERSION, Form, Receiver, seal, unseal};
 use crate::resp::{Args, Reply, parse_int};
 use crate::value::{Hash, SortedSet, Stream, ValueRef};
 
@@ -345,12 +346,37 @@ fn tell_keys(context: &Context<'_>, changes: &[Change], put: &mut Put<'_>) {
             _ if same.iter().all(is_lifetime) => put(db, &[b"PEXPIREAT", key, at]),
             Some(string) if at_ms == 0 => put(db, &[b"SET", key, &string.as_bytes()]),
             Some(string) => put(db, &[b"SET", key, &string.as_bytes(), b"PXAT", at]),
-            // A Redis does not know the types of an application.
-            None if matches!(entry.value(), ValueRef::Own(_)) => put(db, &[b"DEL", key]),
-            None => {
-                let value = dumped_as(entry.value(), Form::Replica);
-                put(db, &[b"RESTORE", key, at, &value, b"REPLACE", b"ABSTTL"]);
-            }
+            None => tell_value(key, at, entry.value(), &mut |words| put(db, words)),
+        }
+    }
+}
+
+/// Replaces a key by `RESTORE`. Field expiry follows as commands: Redis and Valkey have different types for it, and a
+/// replica that knows neither must still get the hash.
+fn tell_value(key: &[u8], at: &[u8], value: ValueRef<'_>, put: &mut dyn FnMut(&[&[u8]])) {
+    let receiver = match value {
+        ValueRef::Hash(_) => Receiver::REDIS_7_2,
+        _ => Receiver::Lossless,
+    };
+    let payload = dumped_as(value, Form::For(receiver));
+    put(&[b"RESTORE", key, at, &payload, b"REPLACE", b"ABSTTL"]);
+    if let ValueRef::Hash(hash) = value
+        && hash.next_expiry_ms().is_some()
+    {
+        tell_expiries(key, hash, hash.iter().map(|(field, _)| field), put);
+    }
+}
+
+fn tell_expiries<'f>(
+    key: &[u8],
+    hash: &Hash,
+    fields: impl IntoIterator<Item = &'f [u8]>,
+    put: &mut dyn FnMut(&[&[u8]]),
+) {
+    for field in fields {
+        if let Some(at_ms) = hash.expiry_ms(field) {
+            let at = at_ms.to_string();
+            put(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field]);
         }
     }
 }
@@ -376,12 +402,7 @@ fn tell_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, put: &mut dyn
             put(&words);
         }
     }
-    for field in fields {
-        if let Some(at_ms) = hash.expiry_ms(field) {
-            let at = at_ms.to_string();
-            put(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field]);
-        }
-    }
+    tell_expiries(key, hash, fields, put);
 }
 
 /// The fields that a command names.

@@ -166,6 +166,6 @@ impl Backups {
         }
         drop(state);
         let given = given.recv().map_err(|_| "the node has stopped")?;
-        place.write(name, FeedReader::from(given?), &mut |_, _| {})
+        place.write(name, FeedReader::from(given?))
     }
 }

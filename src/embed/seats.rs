@@ -353,7 +353,7 @@ impl Seats {
                 && let Some(asked) = published.backups.tell(self.leads)
             {
                 // Who has asked is gone where nobody takes it.
-                engine.pour_out(Vec::new(), move |fed| drop(asked.send(fed)));
+                engine.back_up(move |fed| drop(asked.send(fed)));
             }
         }
     }

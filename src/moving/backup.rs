@@ -1,11 +1,12 @@
 //! `quorate backup`: an export into a folder or a bucket, of which the newest stay.
 
-use crate::backup::{self, Place};
+use crate::backup::{self, Access, Place};
 use crate::clock;
 
 use super::arguments::Arguments;
-use super::export::export;
-use super::status::Failure;
+use super::export::copy;
+use super::snapshot::Source;
+use super::status::{Failure, Omissions};
 
 const USAGE: &str = "\
 usage: quorate backup --from HOST:PORT FOLDER
@@ -30,8 +31,16 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     }
     let place = Place::at(&arguments.words[0])?;
     let name = backup::name(clock::now_ms() / 1000);
-    let copied = export(&arguments.place(from)?, &place, &name)?;
-    println!("{}: {copied}", place.path(&name).display());
+    let path = place.path(&name);
+    let named = |why: String| format!("{}: {why}", path.display());
+    let mut omissions = Omissions::default();
+    let mut source = Source::connect(&arguments.place(from)?, &mut omissions)?;
+    let target = place.create(&name, Access::Owner).map_err(named)?;
+    source.sync(source.may_need_valkey_dialect())?;
+    let copied = copy(&mut source, target, &mut omissions).map_err(named)?;
+    println!("{}: {copied}", path.display());
+    // An incomplete backup displaces no older one, unless the user accepts it.
+    omissions.conclude(&arguments)?;
     match keep {
         Some(keep) => Ok(place.keep(keep as usize)?),
         None => Ok(()),

@@ -31,6 +31,7 @@ mod postponed;
 mod postponed_fields;
 mod progress;
 mod restore;
+mod snapshot;
 mod status;
 mod verify;
 

@@ -25,6 +25,7 @@ struct Shared {
 struct State {
     pieces: VecDeque<Vec<u8>>,
     bytes: usize,
+    has_begun: bool,
     has_ended: bool,
     is_dropped: bool,
 }
@@ -127,10 +128,23 @@ impl Feeder {
         while state.bytes > FEED_BYTES_MAX && !state.is_dropped {
             state = self.0.wait(state);
         }
+        state.has_begun = true;
         state.bytes += bytes.len();
         state.pieces.push_back(bytes);
         self.0.changed.notify_one();
         !state.is_dropped
+    }
+
+    /// Sends a newline, which a replica skips before its snapshot. Never waits. Returns false, and sends nothing, once
+    /// [`Feeder::put`] was called or the client is gone.
+    pub fn keep_alive(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_preparing = !state.has_begun && !state.is_dropped;
+        if is_preparing && state.pieces.is_empty() {
+            state.bytes += 1;
+            state.pieces.push_back(b"\n".to_vec());
+        }
+        is_preparing
     }
 }
 
@@ -138,5 +152,22 @@ impl Drop for Feeder {
     fn drop(&mut self) {
         self.0.lock().has_ended = true;
         self.0.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_keep_alive_follows_the_first_data() {
+        let (feed, feeder) = Feed::new();
+        assert!(feeder.keep_alive() && feeder.keep_alive());
+        feeder.put(b"$EOF".to_vec());
+        assert!(!feeder.keep_alive());
+        drop(feeder);
+        let mut out = Vec::new();
+        while !feed.take(&mut out) {}
+        assert_eq!(out, b"\n$EOF");
     }
 }

@@ -15,9 +15,7 @@
 //!
 //! What is read: every version of Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and of Valkey up to 9.2
 //! ([`VALKEY_VERSION_MAX`]). From version 12 on the two give the same numbers to different kinds. What is
-//! written: kinds that every Redis and Valkey since 5 knows, as version [`WRITTEN_VERSION`]. Only hashes with
-//! fields that expire have a kind of Redis 7.4, streams with idempotent producers or released entries one of
-//! Redis 8.8, and functions a version of Redis 7.0.
+//! written depends on who is to load it (`receiver.rs`); `convert.rs` rewrites a file for another receiver.
 //!
 //! Invariants
 //! - Whatever bytes come, an error says where they go wrong, and no more memory is taken than they account
@@ -27,6 +25,7 @@
 //!
 //! Not done here: what is done with keys and values (`command/`, `moving/`).
 
+mod convert;
 pub mod file;
 #[cfg(test)]
 mod file_tests;
@@ -35,6 +34,7 @@ mod lzf;
 mod own;
 mod packed;
 mod reader;
+mod receiver;
 mod source;
 mod stream;
 mod strings;
@@ -44,10 +44,12 @@ mod writer;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+pub use convert::Converter;
 pub use file::{Entry, FileReader, Item, LeftOut};
 pub use kinds::Dialect;
 pub use own::why_not_own;
 pub use reader::{Reader, put_length, put_string};
+pub use receiver::{Loss, Receiver};
 pub use source::Damage;
 pub use value::{read_value, read_value_under};
 pub use write::{Form, write_value};
@@ -66,10 +68,16 @@ pub const WRITTEN_VERSION: u16 = 9;
 /// The version of functions: that of Redis 7.0.
 pub const FUNCTIONS_VERSION: u16 = 10;
 
+/// The version of a stream with its consumers' active times: that of Redis 7.2.
+const ACTIVE_TIME_VERSION: u16 = 11;
+
 /// The version of a hash with fields that expire: that of Redis 7.4.
 const EXPIRING_FIELDS_VERSION: u16 = 12;
 
-/// The version of a stream with idempotent producers or released entries: that of Redis 8.8.
+/// The version of a stream with idempotent producers: that of Redis 8.6.
+const IDEMPOTENT_VERSION: u16 = 13;
+
+/// The version of a stream with released entries: that of Redis 8.8.
 const FULL_STREAM_VERSION: u16 = 14;
 
 /// How many times as long compressed strings may be once they are not.
@@ -87,9 +95,12 @@ pub fn seal(payload: &mut Vec<u8>, version: u16) {
 
 /// The lowest version that has a payload's kind.
 pub fn version_of(payload: &[u8]) -> u16 {
-    match payload.first() {
-        Some(kind) if *kind == write::HASH_METADATA => EXPIRING_FIELDS_VERSION,
-        Some(kind) if *kind == write::FULL_STREAM => FULL_STREAM_VERSION,
+    match payload.first().copied() {
+        Some(write::COUNTED_STREAM) => FUNCTIONS_VERSION,
+        Some(write::EXACT_STREAM) => ACTIVE_TIME_VERSION,
+        Some(write::HASH_METADATA) => EXPIRING_FIELDS_VERSION,
+        Some(write::IDEMPOTENT_STREAM) => IDEMPOTENT_VERSION,
+        Some(write::FULL_STREAM) => FULL_STREAM_VERSION,
         _ => WRITTEN_VERSION,
     }
 }

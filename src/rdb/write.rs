@@ -1,4 +1,4 @@
-//! Values as Redis 5 and all since read them.
+//! Values in the RDB types that their receiver reads.
 
 use std::ops::{Deref, DerefMut};
 
@@ -11,20 +11,28 @@ use super::lzf::Packer;
 use super::own::{MODULE, write_own};
 use super::packed::Listpack;
 use super::reader::{put_length, put_number, put_string};
+use super::receiver::Receiver;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
 const SET: u8 = 2;
 const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
-const STREAM: u8 = 15;
-const EXACT_STREAM: u8 = 21;
+pub(super) const STREAM: u8 = 15;
+
+/// Streams that add, in turn: counters, consumers' active times, idempotent producers.
+pub(super) const COUNTED_STREAM: u8 = 19;
+pub(super) const EXACT_STREAM: u8 = 21;
+pub(super) const IDEMPOTENT_STREAM: u8 = 26;
 
 /// A stream with idempotent producers or released entries, as Redis 8.8 has it: no older kind holds both.
 pub(super) const FULL_STREAM: u8 = 27;
 
 /// A hash of which fields expire, as Redis 7.4 has it: no older kind could say so.
 pub(super) const HASH_METADATA: u8 = 24;
+
+/// The same in Valkey 9.
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 
 /// Entries and bytes of a stream's listpack, as Redis has them unless it is told otherwise.
 const NODE_ENTRIES: usize = 100;
@@ -50,9 +58,9 @@ pub enum Form {
     Plain,
     /// For this server, and Redis since 7.2.
     Exact,
-    /// As [`Form::Plain`], for a replica of any version: a stream loses its idempotent producers, and its released
-    /// entries belong to the consumer with the empty name. The other forms keep both, in a kind of Redis 8.8.
-    Replica,
+    /// The oldest type that keeps all that the receiver can hold; see [`Receiver::check`]. In a type before Redis 8.8,
+    /// released stream entries belong to the consumer with the empty name.
+    For(Receiver),
 }
 
 /// What a value is appended to.
@@ -115,18 +123,25 @@ pub(super) fn kind_of(value: ValueRef<'_>, form: Form) -> u8 {
         ValueRef::String(_) => STRING,
         ValueRef::List(_) => LIST,
         ValueRef::Set(_) => SET,
-        ValueRef::Hash(hash) if hash.next_expiry_ms().is_some() => HASH_METADATA,
-        ValueRef::Hash(_) => HASH,
+        ValueRef::Hash(hash) => kind_of_hash(hash, form),
         ValueRef::SortedSet(_) => SORTED_SET,
         ValueRef::Own(_) => MODULE,
         ValueRef::Stream(stream) => kind_of_stream(stream, form),
     }
 }
 
+fn kind_of_hash(hash: &Hash, form: Form) -> u8 {
+    match form {
+        _ if hash.next_expiry_ms().is_none() => HASH,
+        Form::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
+        Form::Plain | Form::Exact => HASH_METADATA,
+    }
+}
+
 fn kind_of_stream(stream: &Stream, form: Form) -> u8 {
     let has_released = |(_, group): (&[u8], &Group)| group.released().next().is_some();
     match form {
-        Form::Replica => STREAM,
+        Form::For(receiver) => receiver.stream_type(stream),
         _ if stream.idempotency().is_some() || stream.groups().any(has_released) => FULL_STREAM,
         Form::Plain => STREAM,
         Form::Exact => EXACT_STREAM,
@@ -153,7 +168,7 @@ pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) 
                 }
             }
         }
-        ValueRef::Hash(hash) => write_hash(hash, out),
+        ValueRef::Hash(hash) => write_hash(hash, kind_of_hash(hash, form), out),
         ValueRef::SortedSet(set) => {
             put_length(set.len() as u64, out);
             for (member, score) in set.iter() {
@@ -166,8 +181,8 @@ pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) 
     }
 }
 
-fn write_hash(hash: &Hash, out: &mut Out<'_>) {
-    let least_ms = hash.next_expiry_ms();
+fn write_hash(hash: &Hash, kind: u8, out: &mut Out<'_>) {
+    let least_ms = hash.next_expiry_ms().filter(|_| kind == HASH_METADATA);
     if let Some(least_ms) = least_ms {
         out.extend_from_slice(&least_ms.to_le_bytes());
     }
@@ -182,6 +197,11 @@ fn write_hash(hash: &Hash, out: &mut Out<'_>) {
         }
         out.string(field);
         out.string(value);
+        if kind == VALKEY_EXPIRING_HASH {
+            // -1 stands for never.
+            let at_ms = hash.expiry_ms(field).unwrap_or(u64::MAX);
+            out.extend_from_slice(&at_ms.to_le_bytes());
+        }
     }
 }
 
@@ -201,7 +221,7 @@ fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
     out.append(&mut nodes);
     put_length(stream.len() as u64, out);
     put_id(stream.last_id(), out);
-    if kind >= EXACT_STREAM {
+    if kind >= COUNTED_STREAM {
         put_id(stream.first().map_or(StreamId::MIN, |first| first.id), out);
         put_id(stream.max_deleted_id(), out);
         put_length(stream.entries_added(), out);
@@ -211,7 +231,7 @@ fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
         out.string(name);
         write_group(group, kind, out);
     }
-    if kind == FULL_STREAM {
+    if kind >= IDEMPOTENT_STREAM {
         let default = Idempotency::new(IdempotencyWindow::DEFAULT);
         write_idempotency(stream.idempotency().unwrap_or(&default), out);
     }
@@ -285,7 +305,7 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
 fn write_group(group: &Group, kind: u8, out: &mut Out<'_>) {
     let is_exact = kind >= EXACT_STREAM;
     put_id(group.last_id, out);
-    if is_exact {
+    if kind >= COUNTED_STREAM {
         // As -1 it is unknown.
         put_length(group.entries_read.unwrap_or(u64::MAX), out);
     }

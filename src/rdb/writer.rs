@@ -10,12 +10,18 @@ use super::reader::{put_length, put_string};
 use super::write::{Form, Out, kind_of, write_content};
 use super::{CHECKSUM, FUNCTIONS_VERSION, WRITTEN_VERSION};
 
+pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
+    out.push(250);
+    put_string(name, out);
+    put_string(value, out);
+}
+
 /// Writes into memory, from where it is taken now and then. Long strings are compressed.
 pub struct FileWriter {
     out: Vec<u8>,
     form: Form,
     digest: Digest<'static, u64, Table<16>>,
-    db: Option<u8>,
+    db: Option<u64>,
     packer: Packer,
 }
 
@@ -28,19 +34,27 @@ impl FileWriter {
             true => FUNCTIONS_VERSION,
             false => WRITTEN_VERSION,
         };
-        let mut out = format!("REDIS{version:04}").into_bytes();
-        for (name, text) in about {
-            out.push(250);
-            put_string(name.as_bytes(), &mut out);
-            put_string(text.as_bytes(), &mut out);
-        }
-        FileWriter {
-            out,
+        let header = match form {
+            Form::For(receiver) => receiver.header(),
+            Form::Plain | Form::Exact => None,
+        };
+        let header = header.unwrap_or_else(|| format!("REDIS{version:04}"));
+        let mut writer = FileWriter {
+            out: header.into_bytes(),
             form,
             digest: SUM.digest(),
             db: None,
             packer: Packer::new(),
+        };
+        for (name, text) in about {
+            writer.aux(name.as_bytes(), text.as_bytes());
         }
+        writer
+    }
+
+    /// An auxiliary field. Redis and Valkey skip those that they do not know.
+    pub fn aux(&mut self, name: &[u8], value: &[u8]) {
+        put_aux(name, value, &mut self.out);
     }
 
     /// Bytes that wait to be taken.
@@ -66,24 +80,38 @@ impl FileWriter {
     }
 
     /// A key with its value. `expires_at_ms`: 0 for never.
-    pub fn entry(&mut self, db: u8, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
+    pub fn entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
+        self.encoded_entry(db, key, expires_at_ms, kind_of(value, self.form), &[]);
+        let mut out = Out {
+            bytes: &mut self.out,
+            packer: Some(&mut self.packer),
+        };
+        write_content(value, self.form, &mut out);
+    }
+
+    /// The same for a value that is already encoded, as type `kind`.
+    #[inline]
+    pub(super) fn encoded_entry(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        expires_at_ms: u64,
+        kind: u8,
+        content: &[u8],
+    ) {
         let out = &mut self.out;
         if self.db != Some(db) {
             self.db = Some(db);
             out.push(254);
-            put_length(u64::from(db), out);
+            put_length(db, out);
         }
         if expires_at_ms != 0 {
             out.push(252);
             out.extend_from_slice(&expires_at_ms.min(EXPIRY_MS_MAX).to_le_bytes());
         }
-        out.push(kind_of(value, self.form));
+        out.push(kind);
         put_string(key, out);
-        let mut out = Out {
-            bytes: out,
-            packer: Some(&mut self.packer),
-        };
-        write_content(value, self.form, &mut out);
+        out.extend_from_slice(content);
     }
 
     /// Ends the file. What is left of it.

@@ -58,7 +58,15 @@ pub struct Replication {
     pub takes_mark: bool,
     /// It is a replica that wants to follow, and serves at this port.
     pub port: Option<u16>,
+    /// The RDB version of the Valkey release that it has announced.
+    pub valkey_rdb_version: Option<u16>,
+    /// It has announced a capability that Redis has since 8.0.
+    pub is_redis_8: bool,
 }
+
+/// The `REPLCONF` option that asks which databases are eventual, and so in no snapshot. Redis refuses it, and release
+/// 1286908 answers `OK`.
+pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
 /// What a connection is there for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -22,6 +22,7 @@ use crate::node::pubsub::{Audience, Listened, Query};
 use crate::node::raft_core::Save;
 use crate::node::replicas::{Asked, Replica, ReplicaView};
 use crate::node::tracking::Tracked;
+use crate::rdb::Receiver;
 use crate::resp::{Error, Reply};
 use crate::session::Redirect;
 use crate::shard::Caller;
@@ -61,8 +62,8 @@ pub enum Question {
     Copies(Awaited, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(Save),
-    /// Raft core: the same, and then send it behind this mark's first mention.
-    PourOut(Vec<u8>),
+    /// Raft core: the same, and then send it between two copies of this mark.
+    PourOut(Vec<u8>, Receiver),
     /// Raft core: let a replica of Redis follow, with a mark for the data that it may have to be sent.
     Follow(Asked, Vec<u8>),
     /// End what the client with this `CLIENT ID` waits for, with an error or as its timeout would.
@@ -268,8 +269,8 @@ pub enum Purpose {
     Copies(Awaited),
     /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.
     Status,
-    /// `SYNC`, with the mark that is to stand behind the data.
-    PourOut(Vec<u8>),
+    /// `SYNC`
+    PourOut,
     /// `PSYNC`, and `SYNC` of who follows.
     Follow,
     /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.

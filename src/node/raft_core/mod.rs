@@ -37,7 +37,7 @@ mod view;
 
 pub use catalog::catalog_of_witness;
 pub use joint::Joint;
-pub use outpour::{pour_into, pour_out};
+pub use outpour::{Destination, Snapshot, check_complete};
 pub use recover::recover;
 #[cfg(feature = "sim")]
 pub use recover::recover_on;

@@ -7,7 +7,7 @@ use crate::resp::{Args, Decoder, encode_array_header, encode_bulk};
 
 /// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
 /// `MULTI` that it is in.
-const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
+pub(super) const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
 
 /// A command as it is sent, and its database.
 type Command<'c> = (u8, &'c [u8]);

@@ -10,11 +10,12 @@ use std::time::Duration;
 use crate::clock;
 use crate::config::OutputLimit;
 use crate::limits::{REPLICA_PING_MS, REPLICA_SILENCE_MS, STREAM_BLOCK_BYTES, STREAM_TAKE_BYTES};
-
+use crate::rdb::{Loss, Receiver};
 use crate::rt;
 
 use super::Waiting;
 use super::join::{Piece, put};
+use super::losses::Losses;
 
 /// Blocks that take so much are freed on another thread.
 const LARGE_BYTES: usize = 1 << 20;
@@ -43,6 +44,7 @@ pub struct Asked {
     pub port: u16,
     /// It counts offsets: it came by `PSYNC`.
     pub knows_offsets: bool,
+    pub receiver: Receiver,
     /// Its connection.
     pub connection: Waiting,
 }
@@ -57,6 +59,8 @@ pub struct ReplicaView {
     pub index: Option<u64>,
     /// How long it has not been heard of.
     pub silent_ms: u64,
+    /// Values that it did not get in full, and eventual databases. An upper bound after a partial resync.
+    pub omitted: u64,
 }
 
 #[derive(Default)]
@@ -87,6 +91,9 @@ struct State {
     pinged_ms: u64,
     /// When somebody followed last.
     followed_ms: u64,
+    /// What the commands lack, and the most that a snapshot has lacked.
+    losses: Losses,
+    snapshot_omitted_max: u64,
 }
 
 struct Block {
@@ -118,6 +125,7 @@ struct Follower {
     acknowledged: u64,
     heard_ms: u64,
     over_soft_since_ms: Option<u64>,
+    omitted: u64,
 }
 
 impl Block {
@@ -261,6 +269,7 @@ impl Stream {
         let number = state.next_number;
         state.next_number += 1;
         let sent = onward.unwrap_or(state.end);
+        let omitted = onward.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
         state.followers.push(Follower {
             number,
             asked,
@@ -273,6 +282,7 @@ impl Stream {
             acknowledged: sent,
             heard_ms: now_ms,
             over_soft_since_ms: None,
+            omitted,
         });
         let handle = Handle {
             shared: self.0.clone(),
@@ -296,6 +306,13 @@ impl Stream {
             }
             self.0.marked.notify_all();
         }
+    }
+
+    /// Records that the next piece lacks something of a key.
+    pub fn lose(&self, loss: Loss, key: &[u8]) {
+        let mut state = self.0.lock();
+        state.losses.add("a replica", loss, key);
+        state.followers.iter_mut().for_each(|one| one.omitted += 1);
     }
 
     /// The connections that have something to send.
@@ -362,6 +379,7 @@ impl Stream {
                 _ => Some(0),
             },
             silent_ms: now_ms.saturating_sub(one.heard_ms),
+            omitted: one.omitted,
         });
         views.collect()
     }
@@ -412,10 +430,13 @@ impl Replica {
         Some((id, offset))
     }
 
-    /// All of the checkpoint is on its way.
-    pub fn loads(&self) {
-        if let Some(follower) = self.0.shared.lock().find(self.0.number) {
+    /// All of the checkpoint is on its way, with so many omissions.
+    pub fn loads(&self, omitted: u64) {
+        let mut state = self.0.shared.lock();
+        state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
+        if let Some(follower) = state.find(self.0.number) {
             follower.stage = Stage::Loads;
+            follower.omitted += omitted;
         }
     }
 
@@ -481,117 +502,4 @@ impl Drop for Handle {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BACKLOG: Backlog = Backlog {
-        bytes: 10,
-        ttl_ms: Some(1000),
-    };
-
-    fn asked(onward: Option<(String, u64)>) -> Asked {
-        Asked {
-            onward,
-            address: "here".into(),
-            port: 1,
-            knows_offsets: true,
-            connection: (0, 7),
-        }
-    }
-
-    fn piece(bytes: &str, index: u64, is_mark: bool) -> Piece {
-        Piece {
-            bytes: bytes.into(),
-            index,
-            is_mark,
-        }
-    }
-
-    fn take(replica: &Replica) -> String {
-        let mut out = Vec::new();
-        replica.take(&mut out);
-        String::from_utf8(out).unwrap()
-    }
-
-    fn stream(limit: u64) -> Stream {
-        let (stream, limit) = (Stream::default(), format!("replica {limit} 0 0"));
-        let words: Vec<String> = limit.split(' ').map(String::from).collect();
-        let limits = crate::config::OutputLimits::default().with(&words);
-        stream.tick(BACKLOG, limits.unwrap().replica, 0);
-        stream.begin_anew();
-        stream
-    }
-
-    #[test]
-    fn a_replica_begins_where_its_checkpoint_does_and_goes_on_where_it_was() {
-        let stream = stream(1000);
-        let (first, goes_on) = stream.attach(asked(None), 0);
-        assert!(!goes_on && take(&first).is_empty());
-        stream.append(piece("before", 5, true));
-        stream.append(piece("behind", 6, false));
-        let (id, offset) = first.begin_at(5).unwrap();
-        assert_eq!((id.len(), offset), (40, 6));
-        assert!(!first.has_checkpoint());
-        first.loads();
-        assert!(first.has_checkpoint() && take(&first).is_empty() && stream.waiting().is_empty());
-        first.acknowledge(6, 0);
-        assert_eq!(stream.waiting(), [(0, 7)]);
-        assert_eq!(
-            (take(&first).as_str(), take(&first).as_str()),
-            ("behind", "")
-        );
-        assert_eq!(stream.views(6, 0)[0].index, Some(0));
-        first.acknowledge(12, 0);
-        assert_eq!(stream.views(6, 0)[0].index, None);
-        assert_eq!(stream.views(7, 0)[0].index, Some(6));
-
-        // A sign of life, which counts.
-        assert!(stream.tick(BACKLOG, OutputLimit::default(), 2 * REPLICA_PING_MS));
-        assert_eq!(take(&first), "*1\r\n$4\r\nPING\r\n");
-        assert_eq!(stream.views(6, 0)[0].index, None);
-
-        // The connection is cut. What it has missed is still there, and it asks for the next byte.
-        drop(first);
-        stream.append(piece("more", 7, false));
-        let (again, goes_on) = stream.attach(asked(Some((id.clone(), 27))), 0);
-        assert!(goes_on);
-        assert_eq!(take(&again), "more");
-        drop(again);
-        for (other, next) in [("other", 27), (&id, 99), (&id, 0)] {
-            let (_, goes_on) = stream.attach(asked(Some((other.into(), next))), 0);
-            assert!(!goes_on, "{other} {next}");
-        }
-        // Blocks go as a whole.
-        for index in 8..12 {
-            let much = "x".repeat(STREAM_BLOCK_BYTES);
-            stream.append(piece(&much, index, false));
-        }
-        assert!(!stream.attach(asked(Some((id, 27))), 0).1);
-    }
-
-    #[test]
-    fn who_is_slow_is_cut_off_and_nothing_is_kept_for_him() {
-        let stream = stream(3 * STREAM_BLOCK_BYTES as u64);
-        let (slow, _) = stream.attach(asked(None), 0);
-        let much = "x".repeat(STREAM_BLOCK_BYTES);
-        // Before its checkpoint begins, it needs nothing of that.
-        for index in 1..9 {
-            stream.append(piece(&much, index, index == 8));
-        }
-        assert!(slow.begin_at(8).is_some());
-        for index in 9..12 {
-            stream.append(piece(&much, index, false));
-        }
-        assert!(!slow.is_cut_off());
-        assert_eq!(stream.0.lock().blocks.len(), 3);
-        stream.append(piece("x", 12, false));
-        assert!(slow.is_cut_off() && stream.views(0, 0).is_empty());
-        assert_eq!(stream.0.lock().blocks.len(), 2);
-        assert!(slow.begin_at(8).is_none());
-        drop(slow);
-        // Nobody comes for long.
-        let limit = stream.0.lock().limit;
-        stream.tick(BACKLOG, limit, clock::now_ms() + 1001);
-        assert!(!stream.is_on());
-    }
-}
+mod tests;

@@ -51,13 +51,12 @@ impl Engine {
         if matches!(gather.purpose, Purpose::Seek) {
             return found(&gather, clients);
         }
-        if let Purpose::PourOut(mark) = &gather.purpose
+        if let Purpose::PourOut = &gather.purpose
             && let Some(Answer::Feed(feed)) =
                 gather.answers.pop_if(|one| matches!(one, Answer::Feed(_)))
         {
             if let Some(client) = clients.client(gather.client) {
-                let head = [b"$EOF:", &mark[..], b"\r\n"].concat();
-                client.complete(gather.seq, false, &mut |out| out.extend_from_slice(&head));
+                client.complete(gather.seq, false, &mut |_| {});
                 client.feed = Some(feed);
             }
             return;
@@ -145,7 +144,7 @@ impl Engine {
             Purpose::Killed { .. } | Purpose::Aborted | Purpose::Done | Purpose::Watch => Reply::Ok,
             Purpose::Shutdown { .. } => Reply::Error(SHUTDOWN_FAILED),
             Purpose::Copies(awaited) => awaited.reply(),
-            Purpose::Status | Purpose::PourOut(_) | Purpose::Follow => match answers.first() {
+            Purpose::Status | Purpose::PourOut | Purpose::Follow => match answers.first() {
                 Some(Answer::Status(status)) => Reply::Simple(status),
                 _ => Reply::Null,
             },

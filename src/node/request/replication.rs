@@ -7,8 +7,9 @@ use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Purpose, Question};
 use crate::node::feed::Feed;
 use crate::node::replicas::{Asked, Replica, ReplicaView};
+use crate::rdb::Receiver;
 use crate::resp::{Error, Reply, parse_int};
-use crate::session::{ReplyMode, Role};
+use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, ReplyMode, Role};
 
 use super::dispatch::Flow;
 use super::functions::{Functions, Request, answer};
@@ -50,10 +51,26 @@ fn replconf(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
             }
         } else if args.is(at, "capa") {
             asked.takes_mark |= args.is(at + 1, "eof");
+            asked.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
+        } else if args.is(at, "version") {
+            if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
+                asked.valkey_rdb_version = Some(version);
+            }
+        } else if args.is(at, EVENTUAL_DATABASES_QUERY) {
+            let mut settings = engine.catalog.settings();
+            let found = settings.find(|(name, _)| *name == "eventual-databases");
+            let databases = found.map_or(Vec::new(), |(_, value)| value.into_bytes());
+            return answer(client, Ok(Reply::bulk_owned(databases)));
         }
     }
     client.session.replication = asked;
     answer(client, Ok(Reply::Ok))
+}
+
+/// The server that a connection has identified itself as. Redis announces no version, only capabilities.
+fn announced(said: Replication) -> Option<Receiver> {
+    let valkey = said.valkey_rdb_version.map(Receiver::Valkey);
+    valkey.or(said.is_redis_8.then_some(Receiver::REDIS_8))
 }
 
 fn new_mark() -> Vec<u8> {
@@ -77,9 +94,9 @@ impl Engine {
         if !asked.takes_mark {
             return answer(client, Err(NEEDS_MARK));
         }
-        let mark = new_mark();
-        let question = Question::PourOut(mark.clone());
-        self.ask_raft(client, request.id, question, Purpose::PourOut(mark))
+        let receiver = announced(asked).unwrap_or(Receiver::Lossless);
+        let question = Question::PourOut(new_mark(), receiver);
+        self.ask_raft(client, request.id, question, Purpose::PourOut)
     }
 
     /// `PSYNC id offset`: the same for who may go on where it was.
@@ -113,6 +130,7 @@ impl Engine {
             onward: onward.and_then(|(id, offset)| Some((id, u64::try_from(offset).ok()?))),
             address: host.trim_matches(['[', ']']).into(),
             port: said.port.unwrap_or(0),
+            receiver: announced(said).unwrap_or(Receiver::UnknownRedis),
             connection: (self.core(), request.id),
         };
         let question = Question::Follow(asked, new_mark());
@@ -147,7 +165,7 @@ pub(super) fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
     let own = own.map_or(String::new(), |field| field.1.clone());
     fields[at].1 = (members + replicas.len()).to_string();
     let lines = replicas.iter().enumerate().map(|(number, one)| {
-        let line = format!(
+        let mut line = format!(
             "ip={},port={},state={},offset={},lag={}",
             one.address,
             one.port,
@@ -155,6 +173,9 @@ pub(super) fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
             one.index.map_or(own.clone(), |index| index.to_string()),
             one.silent_ms / 1000
         );
+        if one.omitted > 0 {
+            line.push_str(&format!(",omitted={}", one.omitted));
+        }
         (format!("slave{}", members + number), line)
     });
     let behind = at + 1 + members;
@@ -180,6 +201,7 @@ mod tests {
             state: "online",
             index: Some(8),
             silent_ms: 1500,
+            omitted: 0,
         };
         let complete = ReplicaView {
             index: None,

@@ -135,7 +135,7 @@ impl Engine {
             Question::Copies(..)
             | Question::Members
             | Question::Checkpoint(_)
-            | Question::PourOut(_)
+            | Question::PourOut(..)
             | Question::Follow(..)
             | Question::Change(_)
             | Question::PeersAudience(_) => {

@@ -1,77 +1,99 @@
 //! Questions to the Raft core whose answers take a while: a task works for each.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Answer, Question};
-use crate::node::feed::Feed;
+use crate::node::feed::{Feed, Feeder};
 use crate::node::pubsub::Audience;
-use crate::node::raft_core::{Raft, Save, pour_into, pour_out};
+use crate::node::raft_core::{Destination, Raft, Snapshot, check_complete};
 use crate::node::replicas::{Asked, Replica};
+use crate::rdb::Receiver;
 use crate::resp::Error;
 use crate::rt;
 
-/// How often a replica is shown that its data is on the way.
-const SIGN_EVERY: Duration = Duration::from_secs(1);
+/// How often a newline is sent while a snapshot is prepared.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
+
+/// Sends a newline now and then, from now until the snapshot begins.
+fn keep_alive(feeder: &Arc<Feeder>) {
+    feeder.keep_alive();
+    let feeder = Arc::downgrade(feeder);
+    rt::spawn(async move {
+        loop {
+            rt::sleep(KEEP_ALIVE_EVERY).await;
+            if !feeder.upgrade().is_some_and(|feeder| feeder.keep_alive()) {
+                return;
+            }
+        }
+    });
+}
 
 impl Engine {
-    /// Raft core: writes a checkpoint, and gives its data as an RDB file with `mark` behind it.
-    pub fn pour_out(&self, mark: Vec<u8>, give: impl FnOnce(Result<Feed, String>) + 'static) {
-        let Some(raft) = &self.raft else {
-            return give(Err("another core has the log".into()));
+    /// Raft core: writes a checkpoint, and gives it as an RDB file for a scheduled backup.
+    pub fn back_up(&self, give: impl FnOnce(Result<Feed, String>) + 'static) {
+        let raft = match self.snapshot_source() {
+            Ok(raft) => raft,
+            Err(why) => return give(Err(why)),
         };
+        let snapshot = self.snapshot_for(Destination::Backup, Receiver::Lossless);
         let store = raft.joint.store.clone();
-        let has_functions = self.catalog.libraries().next().is_some();
-        raft.save(Save::Behind, move |said| {
-            give(said.and_then(|_| pour_out(&store, has_functions, mark)));
+        raft.save_shared(move |saved| {
+            let (feed, feeder) = Feed::new();
+            let begun = saved.and_then(|()| snapshot.spawn(&store, feeder.into()));
+            give(begun.map(|()| feed));
         });
     }
 
+    /// The Raft core's state, if a snapshot of this node would hold all data.
+    fn snapshot_source(&self) -> Result<&Raft, String> {
+        let raft = self.raft.as_ref().ok_or("another core has the log")?;
+        if raft.group.is_witness() {
+            return Err("a witness has no data: ask another node".into());
+        }
+        check_complete(&self.catalog).map(|()| raft)
+    }
+
+    fn snapshot_for(&self, destination: Destination, receiver: Receiver) -> Snapshot {
+        Snapshot {
+            destination,
+            receiver,
+            has_functions: self.catalog.libraries().next().is_some(),
+        }
+    }
+
+    /// Raft core: writes a checkpoint and sends it to a connection. A failure before the file begins is an error reply
+    /// with `code`.
+    fn send_snapshot(&self, raft: &Raft, snapshot: Snapshot, code: &'static str) -> Feed {
+        let (feed, feeder) = Feed::new();
+        let (feeder, store) = (Arc::new(feeder), raft.joint.store.clone());
+        keep_alive(&feeder);
+        raft.save_shared(move |saved| {
+            if let Err(why) = saved.and_then(|()| snapshot.spawn(&store, feeder.clone())) {
+                feeder.put(format!("-{code} {why}\r\n").into_bytes());
+            }
+        });
+        feed
+    }
+
     /// Raft core: lets a replica of Redis follow. Where it cannot go on where it was, what is there comes first, as an
-    /// RDB file with `mark` behind it; until it does, a sign of life each second.
+    /// RDB file with `mark` behind it.
     fn let_follow(&self, raft: &Raft, asked: Asked, mark: Vec<u8>) -> (Replica, Option<Feed>) {
-        let knows_offsets = asked.knows_offsets;
+        let (knows_offsets, receiver) = (asked.knows_offsets, asked.receiver);
         let (replica, goes_on) = raft.joint.replicas.attach(asked, self.now_ms);
         // From here on every shard writes down what it changes, and the checkpoint begins later.
         self.out.followed.set(true);
         if goes_on {
             return (replica, None);
         }
-        let (feed, feeder) = Feed::new();
-        let (feeder, waits) = (Arc::new(feeder), Rc::new(Cell::new(true)));
-        let (alive, still_waits) = (Arc::downgrade(&feeder), waits.clone());
-        rt::spawn(async move {
-            loop {
-                rt::sleep(SIGN_EVERY).await;
-                let feeder = alive.upgrade().filter(|_| still_waits.get());
-                if !feeder.is_some_and(|feeder| feeder.put(b"\n".to_vec())) {
-                    return;
-                }
-            }
-        });
-        let store = raft.joint.store.clone();
-        let has_functions = self.catalog.libraries().next().is_some();
-        let to = replica.clone();
-        raft.save_shared(move |said| {
-            waits.set(false);
-            let begun = said.and_then(|_| {
-                pour_into(
-                    &store,
-                    has_functions,
-                    feeder.clone(),
-                    to,
-                    mark,
-                    knows_offsets,
-                )
-            });
-            if let Err(why) = begun {
-                // It tries again later.
-                feeder.put(format!("-LOADING {why}\r\n").into_bytes());
-            }
-        });
+        let destination = Destination::Replica {
+            replica: replica.clone(),
+            mark,
+            knows_offsets,
+        };
+        // On `LOADING` it tries again later.
+        let feed = self.send_snapshot(raft, self.snapshot_for(destination, receiver), "LOADING");
         (replica, Some(feed))
     }
 
@@ -131,11 +153,12 @@ impl Engine {
                     }));
                 });
             }
-            Question::PourOut(mark) => self.pour_out(mark, move |fed| {
-                answer(match fed {
-                    Ok(feed) => Answer::Feed(feed),
-                    Err(why) => Answer::Done(Err(why)),
-                });
+            Question::PourOut(mark, receiver) => answer(match self.snapshot_source() {
+                Ok(raft) => {
+                    let snapshot = self.snapshot_for(Destination::Client { mark }, receiver);
+                    Answer::Feed(self.send_snapshot(raft, snapshot, "ERR"))
+                }
+                Err(why) => Answer::Done(Err(why)),
             }),
             Question::Follow(..) if raft.group.is_witness() => {
                 answer(Answer::Refused(Error::fixed(

@@ -8,6 +8,7 @@ mod later_sources;
 mod live;
 mod replicas;
 mod scripted;
+mod targets;
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};

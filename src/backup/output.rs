@@ -1,0 +1,94 @@
+//! Where an export goes: a file, an object in a bucket, standard output, a pipe or a device; compressed if its name
+//! says so.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write, stdout};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::Place;
+use super::file::{Access, Target};
+
+/// Names of standard output.
+const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
+
+/// Directories whose entries are open descriptors, also where they lead to regular files.
+const DESCRIPTORS: [&str; 2] = ["/dev/fd/", "/proc/self/fd/"];
+
+/// An open output.
+pub struct Output {
+    pub target: Box<dyn Target>,
+    /// It may be standard output, so messages must go elsewhere.
+    pub is_stream: bool,
+}
+
+impl Output {
+    /// Opens `path`. A regular file or an object appears once it is finished. Opening a FIFO waits for its reader.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn create(path: &str) -> Result<Output, String> {
+        let named = |error: &dyn std::fmt::Display| format!("{path}: {error}");
+        let is_special = DESCRIPTORS.iter().any(|folder| path.starts_with(folder))
+            || fs::metadata(path).is_ok_and(|found| !found.is_file());
+        let is_stream = is_special || STDOUT.contains(&path);
+        let target: Box<dyn Target> = if STDOUT.contains(&path) {
+            Box::new(Stream(stdout().lock()))
+        } else if is_special {
+            let file = OpenOptions::new().write(true).open(path);
+            Box::new(Stream(file.map_err(|error| named(&error))?))
+        } else {
+            let (place, name) = Place::of_file(path)?;
+            let created = place.create(&name, Access::Default);
+            created.map_err(|why| named(&why))?
+        };
+        let target: Box<dyn Target> = if path.ends_with(".gz") {
+            Box::new(GzEncoder::new(target, Compression::default()))
+        } else if path.ends_with(".zst") {
+            Box::new(zstd_encoder(target).map_err(|error| named(&error))?)
+        } else {
+            target
+        };
+        Ok(Output { target, is_stream })
+    }
+}
+
+fn zstd_encoder(target: Box<dyn Target>) -> io::Result<zstd::Encoder<'static, Box<dyn Target>>> {
+    let mut encoder = zstd::Encoder::new(target, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+    encoder.include_checksum(true)?;
+    Ok(encoder)
+}
+
+impl Target for GzEncoder<Box<dyn Target>> {
+    fn finish(&mut self) -> io::Result<()> {
+        self.try_finish()?;
+        self.get_mut().finish()
+    }
+}
+
+impl Target for zstd::Encoder<'static, Box<dyn Target>> {
+    fn finish(&mut self) -> io::Result<()> {
+        self.do_finish()?;
+        self.get_mut().finish()
+    }
+}
+
+/// An output that cannot be renamed or synced. After a failure its reader has a truncated file.
+struct Stream<W>(W);
+
+impl<W: Write> Write for Stream<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl<W: Write> Target for Stream<W> {
+    fn finish(&mut self) -> io::Result<()> {
+        self.flush()
+    }
+}

@@ -1,0 +1,30 @@
+//! What a receiver of a snapshot or of the command stream could not hold, for the log and for `INFO`.
+
+use crate::rdb::Loss;
+
+/// Bytes of a key that are logged.
+const KEY_BYTES_MAX: usize = 128;
+
+/// Counts losses, and logs the first of each kind.
+#[derive(Debug, Default)]
+pub struct Losses {
+    logged: Vec<Loss>,
+    count: u64,
+}
+
+impl Losses {
+    /// `receiver` names who misses it.
+    pub fn add(&mut self, receiver: &str, loss: Loss, key: &[u8]) {
+        self.count += 1;
+        if !self.logged.contains(&loss) {
+            self.logged.push(loss);
+            let key = key[..key.len().min(KEY_BYTES_MAX)].escape_ascii();
+            let reason = loss.reason();
+            tracing::warn!("left out for {receiver}: {reason}, first at key '{key}'");
+        }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+}

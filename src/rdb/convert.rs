@@ -1,0 +1,112 @@
+//! Rewrites an RDB file for a receiver. A value of a type that the receiver reads is copied without being decoded.
+
+use crate::value::EncodingLimits;
+
+use super::file::{Entry, Item};
+use super::kinds::{self, Dialect, Fate};
+use super::own::MODULE;
+use super::reader::put_length;
+use super::receiver::{Loss, Receiver};
+use super::value::read_value;
+use super::write::Form;
+use super::writer::FileWriter;
+
+/// The length prefix with which the reader writes the element count of a part.
+const LENGTH_64: u8 = 0x81;
+
+/// Takes the items of a file. Holds one value in memory at a time.
+pub struct Converter {
+    receiver: Receiver,
+    dialect: Dialect,
+    writer: FileWriter,
+    /// The elements of a collection that arrives in parts, and their count.
+    elements: Vec<u8>,
+    count: u64,
+}
+
+impl Converter {
+    /// `dialect` is that of the input.
+    pub fn new(receiver: Receiver, dialect: Dialect) -> Converter {
+        Converter {
+            receiver,
+            dialect,
+            writer: FileWriter::new(Form::For(receiver), true, &[]),
+            elements: Vec::new(),
+            count: 0,
+        }
+    }
+
+    /// The output so far.
+    pub fn writer(&mut self) -> &mut FileWriter {
+        &mut self.writer
+    }
+
+    /// Ends the output and returns the rest of it.
+    pub fn finish(self) -> Vec<u8> {
+        self.writer.finish()
+    }
+
+    /// Converts an item and reports what the receiver cannot hold of it. An [`Item::LeftOut`] is skipped.
+    ///
+    /// # Errors
+    /// A value that has to be decoded is invalid.
+    pub fn push(&mut self, item: &Item<'_>, lose: &mut dyn FnMut(Loss)) -> Result<(), String> {
+        match item {
+            Item::Entry(entry) => return self.push_part(entry, lose),
+            Item::Library(code) if self.receiver.holds_functions() => self.writer.library(code),
+            Item::Library(_) => lose(Loss::Functions),
+            Item::About(name, value) => self.writer.aux(name, value),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn push_part(&mut self, entry: &Entry<'_>, lose: &mut dyn FnMut(Loss)) -> Result<(), String> {
+        let Some((head, count, elements)) = split_part(entry.content, self.dialect) else {
+            return self.push_value(entry, entry.content, lose);
+        };
+        self.count += count;
+        self.elements.extend_from_slice(elements);
+        if entry.is_cut {
+            return Ok(());
+        }
+        let mut head = head.to_vec();
+        put_length(std::mem::take(&mut self.count), &mut head);
+        let mut content = std::mem::take(&mut self.elements);
+        content.splice(..0, head);
+        self.push_value(entry, &content, lose)
+    }
+
+    fn push_value(
+        &mut self,
+        entry: &Entry<'_>,
+        content: &[u8],
+        lose: &mut dyn FnMut(Loss),
+    ) -> Result<(), String> {
+        let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
+        let (&number, body) = content.split_first().ok_or_else(invalid)?;
+        let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
+        if self.receiver.reads_type(number, self.dialect) {
+            self.writer
+                .encoded_entry(db, key, expires_at_ms, number, body);
+        } else if number == MODULE {
+            lose(Loss::CustomType);
+        } else {
+            let value = read_value(content, self.dialect, &EncodingLimits::default());
+            let value = value.ok_or_else(invalid)?;
+            if self.receiver.check(value.view(), lose) {
+                self.writer.entry(db, key, expires_at_ms, value.view());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A part of a collection: what precedes its element count, the count, and the elements. `None`: it is a whole value.
+fn split_part(content: &[u8], dialect: Dialect) -> Option<(&[u8], u64, &[u8])> {
+    let kind = kinds::find(*content.first()?, dialect).filter(|kind| kind.fate == Fate::Parts)?;
+    // Only a timestamp ever stands between the type and the count.
+    let (head, rest) = content.split_at_checked(1 + 8 * (kind.shapes.len() - 1))?;
+    let (count, elements) = rest.strip_prefix(&[LENGTH_64])?.split_first_chunk()?;
+    Some((head, u64::from_be_bytes(*count), elements))
+}
