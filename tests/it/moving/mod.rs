@@ -7,6 +7,7 @@ mod hostile;
 mod later_sources;
 mod live;
 mod replicas;
+mod round_trip;
 mod scripted;
 mod targets;
 
