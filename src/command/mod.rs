@@ -88,6 +88,7 @@ pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script
 pub use expiry::timeout_ms;
 pub use following::{FOLLOW, OVERTAKEN, READ_ONLY, is_following, may_write};
 pub use help::help;
+pub use hll::registers as hll_registers;
 pub use introspect::command;
 pub use keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
 pub use levels::{Levels, read_consistency, read_durability, split_with};
@@ -101,7 +102,6 @@ pub use scripting::KEEP;
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
 };
-pub use stream::as_client_commands;
 pub use string::keeps_ttl;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{

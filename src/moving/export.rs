@@ -11,7 +11,7 @@ use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
 use crate::remote::Remote;
 
 use super::arguments::Arguments;
-use super::json::write_line;
+use super::json::JsonWriter;
 use super::progress::Progress;
 use super::snapshot::{Product, Source};
 use super::status::{Failure, Omissions};
@@ -138,8 +138,9 @@ fn write_jsonl(
     target: Box<dyn Target>,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
+    let mut writer = JsonWriter::default();
     rewrite(source, target, omissions, |item, dialect, out, _| {
-        write_line(item, dialect, out)
+        writer.write(item, dialect, out)
     })
 }
 

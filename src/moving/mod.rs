@@ -3,13 +3,18 @@
 //!
 //! | word | what it does | file |
 //! |---|---|---|
-//! | `import` | RDB and AOF files into a running cluster, or into a new directory | `import.rs` |
+//! | `import` | files or a live server into a running cluster, or into a new directory | `import.rs` |
 //! | `restore` | the same for a backup, into a new directory | `restore.rs` |
 //! | `export` | a running node's data into an RDB file, or as JSON | `export.rs` |
 //! | `backup` | the same into a folder or a bucket, of which the newest stay | `backup.rs` |
 //! | `verify` | reads a file to its end | `verify.rs` |
 //! | `compare` | what two servers hold | `compare.rs` |
 //! | `cutover` | from a Redis that is followed to who follows it | `cutover.rs` |
+//!
+//! ```text
+//! input.rs, manifest.rs -> pieces.rs (aof.rs, json_read.rs) -> survey.rs, then replay.rs -> loader.rs -> pipeline.rs
+//! servers.rs, dump.rs -> scan.rs -> loader.rs, or -> compare.rs with difference.rs
+//! ```
 //!
 //! Invariants
 //! - A file is read to its end before anything of it is written anywhere: what is wrong with it is said first.
@@ -18,21 +23,32 @@
 //!
 //! Not done here: following a running Redis (`follow/`), the format (`rdb/`).
 
+mod aof;
 mod arguments;
 mod backup;
+mod bookmark;
 mod compare;
 mod cutover;
+mod difference;
+mod dump;
 mod export;
+mod filter;
 mod import;
+mod input;
 mod json;
+mod json_read;
+mod loader;
+mod manifest;
 mod pieces;
 mod pipeline;
-mod postponed;
-mod postponed_fields;
 mod progress;
+mod replay;
 mod restore;
+mod scan;
+mod servers;
 mod snapshot;
 mod status;
+mod survey;
 mod verify;
 
 use std::process::ExitCode;

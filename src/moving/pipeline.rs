@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use crate::limits::RDB_PART_BYTES;
-use crate::remote::{Remote, encode};
-use crate::resp::{Args, Decoded, Decoder};
+use crate::remote::{Answer, Remote, encode};
+use crate::resp::{Args, Decoded, Decoder, parse_int};
+
+use super::status::Omissions;
 
 /// Batches that are sent before the first is answered: one is carried out while the next is made.
 const UNDER_WAY_MAX: usize = 2;
-
-/// Errors that are shown; further ones are counted.
-const SHOWN_MAX: usize = 10;
 
 /// Errors that would come for all that follows as well.
 const FATAL: &[&str] = &[
@@ -30,15 +29,10 @@ const FATAL: &[&str] = &[
 struct Batch {
     bytes: Vec<u8>,
     commands: usize,
+    /// The database that is selected at its start.
+    db: u64,
     /// How much of the file is done with once it is answered.
     position: u64,
-}
-
-/// What was refused.
-#[derive(Default)]
-pub struct Refused {
-    pub count: u64,
-    pub shown: Vec<String>,
 }
 
 /// Sends commands in batches.
@@ -48,11 +42,16 @@ pub struct Pipeline {
     commands: usize,
     position: u64,
     under_way: VecDeque<Batch>,
-    /// Up to here in the file, all is answered.
+    /// The selected database: now, and at the start of the batch that is being filled.
+    db: u64,
+    batch_db: u64,
+    /// Whether the server has a database.
+    databases: BTreeMap<u64, bool>,
+    /// Up to here in the file, everything has arrived. It never passes an omission, so that a resumed import
+    /// reports it again.
     pub confirmed: u64,
-    pub refused: Refused,
-    /// What was not taken, by its kind.
-    pub left_out: BTreeMap<String, u64>,
+    pub refused_keys: u64,
+    pub omissions: Omissions,
 }
 
 impl Pipeline {
@@ -63,13 +62,53 @@ impl Pipeline {
             commands: 0,
             position: 0,
             under_way: VecDeque::new(),
+            db: 0,
+            batch_db: 0,
+            databases: BTreeMap::new(),
             confirmed: 0,
-            refused: Refused::default(),
-            left_out: BTreeMap::new(),
+            refused_keys: 0,
+            omissions: Omissions::default(),
         }
     }
 
-    /// Sends a command, at the latest with [`Pipeline::finish`].
+    /// Selects a database for the commands that follow. False if the server does not have it.
+    ///
+    /// # Errors
+    /// As [`Pipeline::push`].
+    #[inline]
+    pub fn select(&mut self, db: u64) -> Result<bool, String> {
+        if db == self.db {
+            return Ok(true);
+        }
+        let select = ["SELECT", &db.to_string()];
+        match self.databases.get(&db) {
+            Some(false) => {}
+            Some(true) => {
+                self.db = db;
+                self.push(&select)?;
+            }
+            // Not pipelined: after a refusal, the next commands would run in another database.
+            None => {
+                let exists = self.call(&select)?.ok().is_ok();
+                self.databases.insert(db, exists);
+                if exists {
+                    (self.db, self.batch_db) = (db, db);
+                }
+            }
+        }
+        Ok(db == self.db)
+    }
+
+    /// Runs a command after all that were pushed, and returns its reply.
+    ///
+    /// # Errors
+    /// As [`Pipeline::push`].
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Answer, String> {
+        self.finish()?;
+        self.remote.call(args).map_err(broken)
+    }
+
+    /// Sends a command, at the latest with the next [`Pipeline::call`].
     ///
     /// # Errors
     /// The connection's, or one of the server's that would come again and again.
@@ -93,7 +132,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    pub fn finish(&mut self) -> Result<(), String> {
+    fn finish(&mut self) -> Result<(), String> {
         self.send()?;
         while !self.under_way.is_empty() {
             self.take_answers()?;
@@ -108,6 +147,7 @@ impl Pipeline {
         let batch = Batch {
             bytes: std::mem::take(&mut self.bytes),
             commands: std::mem::take(&mut self.commands),
+            db: std::mem::replace(&mut self.batch_db, self.db),
             position: self.position,
         };
         self.remote.send(&batch.bytes).map_err(broken)?;
@@ -122,6 +162,7 @@ impl Pipeline {
         let Some(batch) = self.under_way.pop_front() else {
             return Ok(());
         };
+        let mut errors = Vec::new();
         for number in 0..batch.commands {
             let Some(error) = self.remote.skip_answer().map_err(broken)? else {
                 continue;
@@ -129,43 +170,45 @@ impl Pipeline {
             if FATAL.iter().any(|code| error.starts_with(code)) {
                 return Err(format!("the server refuses: {error}"));
             }
-            self.refused.count += 1;
-            if self.refused.shown.len() < SHOWN_MAX {
-                let command = nth(&batch.bytes, number);
-                self.refused.shown.push(format!("{command}: {error}"));
-            }
+            errors.push((number, error));
         }
-        self.confirmed = batch.position;
+        self.record(&batch, &errors)?;
+        if self.omissions.is_empty() {
+            self.confirmed = batch.position;
+        }
         Ok(())
     }
 
-    /// Notes something that is not taken.
-    pub fn leave_out(&mut self, what: &str) {
-        match self.left_out.get_mut(what) {
-            Some(count) => *count += 1,
-            None => drop(self.left_out.insert(what.to_string(), 1)),
+    /// Names the keys of the commands that were refused, by their numbers in the batch.
+    fn record(&mut self, batch: &Batch, errors: &[(usize, String)]) -> Result<(), String> {
+        let (mut decoder, mut rest, mut db) = (Decoder::default(), &batch.bytes[..], batch.db);
+        let mut errors = errors.iter().peekable();
+        for number in 0.. {
+            let Some((_, next)) = errors.peek() else {
+                break;
+            };
+            let Ok(Decoded::Request(length)) = decoder.decode(rest) else {
+                return Err(format!("the server refuses: {next}"));
+            };
+            let args = Args::new(rest, decoder.spans());
+            match errors.next_if(|(refused, _)| *refused == number) {
+                Some((_, error)) if args.is(0, "select") => {
+                    return Err(format!("SELECT failed: {error}"));
+                }
+                Some((_, error)) => {
+                    self.refused_keys += u64::from(args.is(0, "set") || args.is(0, "restore"));
+                    let reason = format!("key that the target refuses: {error}");
+                    self.omissions.add_key(&reason, db, args.get(1));
+                }
+                None if args.is(0, "select") => db = parse_int(args.get(1)).unwrap_or(0) as u64,
+                None => {}
+            }
+            rest = &rest[length..];
         }
+        Ok(())
     }
 }
 
 fn broken(error: io::Error) -> String {
     format!("the connection broke: {error}")
-}
-
-/// Name and first argument of a command among others.
-fn nth(bytes: &[u8], number: usize) -> String {
-    let (mut decoder, mut at) = (Decoder::default(), 0);
-    for _ in 0..number {
-        match decoder.decode(&bytes[at..]) {
-            Ok(Decoded::Request(used)) => at += used,
-            _ => return String::new(),
-        }
-    }
-    if decoder.decode(&bytes[at..]).is_err() {
-        return String::new();
-    }
-    let args = Args::new(&bytes[at..], decoder.spans());
-    let words = args.iter_from(0).take(2);
-    let words = words.map(|word| word[..word.len().min(64)].escape_ascii().to_string());
-    words.collect::<Vec<_>>().join(" ")
 }

@@ -39,7 +39,8 @@ impl Progress {
         }
     }
 
-    fn tell_now_and_then(&mut self, keys: u64, bytes: u64) {
+    /// As [`Progress::tell`], for a caller that works in batches.
+    pub fn tell_now_and_then(&mut self, keys: u64, bytes: u64) {
         let every = if self.is_seen {
             TOLD_EVERY
         } else {

@@ -71,6 +71,15 @@ impl Omissions {
         }
     }
 
+    /// Records a condition, however often it is seen.
+    pub fn add_once(&mut self, reason: &str) {
+        self.reasons.entry(reason.into()).or_insert((1, Vec::new()));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
     /// Records a key that is left out.
     pub fn add_key(&mut self, reason: &str, db: u64, key: &[u8]) {
         self.add(reason, || show_key(db, key));

@@ -1,58 +1,82 @@
-//! `quorate verify`: whether a backup, or any RDB file or AOF, is whole.
+//! `quorate verify`: whether a file is intact, and whether `import` could take all of it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::limits::DATABASES;
 use crate::rdb::{Item, read_value};
+use crate::resp::parse_int;
 use crate::value::EncodingLimits;
 
 use super::arguments::Arguments;
-use super::pieces::{Piece, each_piece, files};
-use super::status::Failure;
+use super::input::open_all;
+use super::loader::{damaged, is_loss, show_left_out};
+use super::pieces::{Piece, each_piece};
+use super::replay::{is_ignored, resolve_logged};
+use super::status::{Failure, Omissions};
 
 const USAGE: &str = "\
 usage: quorate verify FILE
 
-Reads a backup, an RDB file, an AOF or the folder appendonlydir to its end: checksums, and every value.";
+Reads a backup, or any file that `quorate import` takes, to its end: checksums, and every value. Names what
+quorate could not load.";
 
 pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &[], USAGE)?;
-    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    for file in files(Path::new(&arguments.words[0]))? {
-        let limits = EncodingLimits::default();
-        let length = each_piece(&file, |piece, at| {
-            let what = match piece {
-                Piece::Item(Item::Entry(entry), dialect) => {
-                    let value = read_value(entry.content, dialect, &limits);
-                    let Some(value) = value else {
-                        let key = entry.key[..entry.key.len().min(64)].escape_ascii();
-                        return Err(format!(
-                            "damaged at byte {at}: the value of '{key}' makes no sense"
-                        ));
-                    };
-                    if entry.continues {
-                        return Ok(());
-                    }
-                    value.type_name()
-                }
-                Piece::Item(Item::LeftOut(left_out), _) => left_out.what,
-                Piece::Item(Item::Library(_), _) => "library of functions",
-                Piece::Item(..) => return Ok(()),
-                Piece::Command(_) => "command",
-                Piece::Cut(bytes) => {
-                    return Err(format!("cut: {bytes} bytes of a command at its end"));
-                }
-            };
-            match counts.get_mut(what) {
-                Some(count) => *count += 1,
-                None => drop(counts.insert(what.to_string(), 1)),
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut omissions = Omissions::default();
+    for input in open_all(Path::new(&arguments.words[0]))? {
+        let mut db = 0;
+        let length = each_piece(&input, &mut |piece, at| {
+            let what = check(piece, &mut db, &mut omissions);
+            if let Some(what) = what.map_err(|why| format!("{input}: at byte {at}: {why}"))? {
+                *counts.entry(what).or_default() += 1;
             }
             Ok(())
         })?;
-        println!("{}: {length} bytes, whole", file.display());
+        println!("{input}: {length} bytes, whole");
     }
     for (what, count) in counts {
         println!("  {count} x {what}");
     }
-    Ok(())
+    omissions.conclude(&arguments)
+}
+
+/// What a piece counts as. `db` is the database that an AOF has selected.
+fn check(
+    piece: Piece<'_>,
+    db: &mut u64,
+    omissions: &mut Omissions,
+) -> Result<Option<&'static str>, String> {
+    match piece {
+        Piece::Item(Item::Entry(entry), dialect) => {
+            let value = read_value(entry.content, dialect, &EncodingLimits::default());
+            let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+            if entry.db >= DATABASES as u64 && !entry.continues {
+                let reason = format!("key of database {}; there are {DATABASES}", entry.db);
+                omissions.add_key(&reason, entry.db, entry.key);
+            }
+            Ok((!entry.continues).then(|| value.type_name()))
+        }
+        Piece::Item(Item::LeftOut(left_out), _) if is_loss(&left_out) => {
+            omissions.add(left_out.what, || show_left_out(&left_out));
+            Ok(None)
+        }
+        Piece::Item(Item::Library(_), _) => Ok(Some("library of functions")),
+        Piece::Item(..) => Ok(None),
+        Piece::Command(args) => {
+            if args.is(0, "select") {
+                *db = args
+                    .at(1)
+                    .and_then(parse_int)
+                    .map_or(u64::MAX, |db| db as u64);
+            } else if !is_ignored(args)
+                && let Err(why) = resolve_logged(*db, args)
+            {
+                omissions.add_key(&why, *db, args.at(1).unwrap_or_default());
+            }
+            Ok(Some("command"))
+        }
+        Piece::Truncated(how) => Err(format!("truncated: {how}")),
+    }
 }

@@ -54,6 +54,14 @@ impl Answer {
         }
     }
 
+    /// The value of a name in a map, or in an array of names and values.
+    pub fn field(&self, name: &str) -> Option<&Answer> {
+        let mut pairs = self.items().chunks_exact(2);
+        pairs
+            .find(|pair| pair[0].bytes() == name.as_bytes())
+            .map(|pair| &pair[1])
+    }
+
     /// # Errors
     /// The error that the server has answered.
     pub fn ok(self) -> Result<Answer, String> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::catalog::Change;
 use crate::clock::now_ms;
-use crate::command::{Rng, as_client_commands};
+use crate::command::Rng;
 use crate::resp::{Args, Decoded, Decoder};
 
 use super::fuzz::rounds;
@@ -287,9 +287,8 @@ fn redis_8_is_replayed_from_its_aof() {
     redis.run_line("CONFIG SET aof-use-rdb-preamble no appendfsync always");
     for seed in 0..6 {
         let (mut rng, grammar) = (Rng::new(seed), GRAMMARS[seed as usize / 4 * 2]);
-        let [mut client, mut replica] = [(); 2].map(|()| begin(&mut redis, 2 * seed));
-        // At time 0 a scene runs commands as those of a source.
-        replica.now_ms = 0;
+        let mut replica = begin(&mut redis, 2 * seed);
+        replica.is_from_source = true;
         for step in 0..150 {
             if step == 50 {
                 redis.run_line("CONFIG SET appendonly no");
@@ -310,31 +309,12 @@ fn redis_8_is_replayed_from_its_aof() {
                 with_args(&words, |args| redis.run(args));
             }
         }
-        client.now_ms = now_ms();
-        each_in_aof(&mut redis, |args| {
-            run(&mut replica, args);
-            match as_client_commands(args) {
-                None => run(&mut client, args),
-                Some(commands) => {
-                    for words in commands {
-                        with_args(&words, |args| run(&mut client, args));
-                    }
-                }
-            }
-        });
-        let expected = without_counters(redis.run_line(STATE));
+        replica.now_ms = now_ms();
+        each_in_aof(&mut redis, |args| run(&mut replica, args));
         assert_eq!(
-            without_counters(client.run_line(STATE)),
-            expected,
+            without_counters(replica.run_line(STATE)),
+            without_counters(redis.run_line(STATE)),
             "seed {seed}"
         );
-        // Delivery times cannot be compared at time 0.
-        if seed < 4 {
-            assert_eq!(
-                without_counters(replica.run_line(STATE)),
-                expected,
-                "seed {seed}"
-            );
-        }
     }
 }

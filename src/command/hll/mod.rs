@@ -69,3 +69,12 @@ pub(super) const SPECS: &[Spec] = &[
         ..spec(654, "pfselftest", 1, Flags::ADMIN)
     },
 ];
+
+/// The registers of a HyperLogLog, whatever its encoding and cached count. `None` for any other string.
+pub fn registers(string: &[u8]) -> Option<Vec<u8>> {
+    let mut registers = [0; sketch::REGISTERS];
+    sketch::Sketch::read(string)
+        .ok()?
+        .merge_into(&mut registers);
+    Some(registers.to_vec())
+}

@@ -4,11 +4,9 @@
 //! For groups of consumers: the groups themselves (`group`), reading for one (`read_group`), what is pending
 //! (`pending`), and who takes it over (`claim`). What replicas of Redis are told of all that: `passing`.
 //!
-//! `nack` gives pending entries back to their group, `idempotency` is about producers that may repeat a message, and
-//! `aof` turns what only a Redis writes into commands that a client may send.
+//! `nack` gives pending entries back to their group, and `idempotency` is about producers that may repeat a message.
 
 mod add;
-mod aof;
 mod change;
 mod claim;
 mod group;
@@ -32,8 +30,6 @@ use crate::value::StreamRules;
 
 use super::context::Context;
 use super::spec::{Flags, Group, Keys, Route, Spec};
-
-pub use aof::as_client_commands;
 
 /// The rules of consumer groups at this log position.
 pub(super) fn rules(context: &Context<'_>) -> StreamRules {

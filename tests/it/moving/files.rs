@@ -98,6 +98,16 @@ fn break_once(port: u16, bytes: u64) -> u16 {
 
 #[test]
 fn an_import_that_broke_off_goes_on() {
+    assert!(import_after_a_break("PING").contains("going on at byte"));
+}
+
+#[test]
+fn an_import_starts_over_if_the_target_lost_keys_since_the_break() {
+    assert!(import_after_a_break("FLUSHALL").contains("starting over"));
+}
+
+/// The output of the second attempt, which must complete the data.
+fn import_after_a_break(between: &str) -> String {
     let home = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(home.path(), &[]);
     let (mut theirs, mut seed) = (redis.connect(), Seed::new(5));
@@ -119,9 +129,10 @@ fn an_import_that_broke_off_goes_on() {
     let import = ["import", text(&file), "--to", &ours];
     let broken = quorate(&import).expect_refusal();
     assert!(broken.contains("goes on where it was"), "{broken}");
+    server.wire().run(between);
     let said = quorate(&import).expect_done();
-    assert!(said.contains("going on at byte"), "{said}");
     expect_same(redis.port(), server.port());
+    said
 }
 
 #[test]
@@ -202,7 +213,7 @@ fn a_log_goes_on_with_keys_that_have_expired_since() {
     std::fs::write(&file, log).unwrap();
     on_each(|server| {
         let ours = address(server.port());
-        let said = quorate(&["import", text(&file), "--to", &ours]).expect_done();
+        let said = quorate(&["import", text(&file), "--to", &ours]).expect_incomplete();
         assert!(said.contains("database 20"), "{said}");
         let mut ours = Connection::open(server.port(), PATIENCE).unwrap();
         assert_eq!(ours.ask("HLEN session").int(), 2);

@@ -1,13 +1,16 @@
 //! Data that moves between `redis-server` and here: as files, and live.
 
 mod backups;
+mod comparisons;
 mod data;
 mod files;
 mod hostile;
+mod imports;
 mod later_sources;
 mod live;
 mod replicas;
 mod round_trip;
+mod scans;
 mod scripted;
 mod targets;
 

@@ -1,0 +1,115 @@
+//! The commands of an AOF. A transaction counts only once its `EXEC` has been read.
+
+use std::io::Read;
+
+use crate::resp::{Args, Decoded, Decoder};
+
+use super::pieces::{Each, Piece};
+
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 1 << 20;
+
+/// Calls `each` with the commands, without `MULTI` and `EXEC`. `position` is the file offset at which `file` begins.
+/// Returns the offset of its end.
+///
+/// # Errors
+/// The file is damaged, with the offset; or those of `each`.
+pub fn each_command(file: impl Read, position: u64, each: &mut Each<'_>) -> Result<u64, String> {
+    let mut reader = Reader {
+        file,
+        buffer: Vec::new(),
+        start: 0,
+        position,
+        decoder: Decoder::default(),
+    };
+    let ending = loop {
+        let Some(mut length) = reader.decode(0)? else {
+            break "it ends inside a command";
+        };
+        match reader.args(0) {
+            Some(args) if args.is(0, "multi") => match reader.find_end(length)? {
+                None => break "it ends inside a transaction",
+                Some((_, true)) => {}
+                Some((end, false)) => length = end,
+            },
+            Some(args) if !args.is(0, "exec") => each(Piece::Command(args), reader.position)?,
+            _ => {}
+        }
+        reader.start += length;
+        reader.position += length as u64;
+    };
+    if reader.start < reader.buffer.len() {
+        each(Piece::Truncated(ending), reader.position)?;
+    }
+    Ok(reader.position)
+}
+
+struct Reader<R> {
+    file: R,
+    buffer: Vec<u8>,
+    /// Where the unconsumed bytes begin, in the buffer and in the file.
+    start: usize,
+    position: u64,
+    decoder: Decoder,
+}
+
+impl<R: Read> Reader<R> {
+    /// Decodes the command or annotation at `ahead` bytes after the start. Returns its length, or `None` if the
+    /// file ends first.
+    fn decode(&mut self, ahead: usize) -> Result<Option<usize>, String> {
+        loop {
+            let rest = &self.buffer[self.start + ahead..];
+            let damaged = |why: &str| {
+                let at = self.position + ahead as u64;
+                format!("damaged at byte {at}: {why}")
+            };
+            let length = match rest.first() {
+                None => None,
+                Some(b'#') => memchr::memchr(b'\n', rest).map(|end| end + 1),
+                Some(b'*') => match self.decoder.decode(rest) {
+                    Ok(Decoded::Request(length)) if rest[..length].ends_with(b"\r\n") => {
+                        Some(length)
+                    }
+                    Ok(Decoded::Incomplete) => None,
+                    Ok(_) => return Err(damaged("a command does not end with CRLF")),
+                    Err(error) => return Err(damaged(&error.0)),
+                },
+                Some(_) => return Err(damaged("expected a command")),
+            };
+            if length.is_some() || !self.fill()? {
+                return Ok(length);
+            }
+        }
+    }
+
+    /// What was just decoded at `ahead`, if it is a command.
+    fn args(&self, ahead: usize) -> Option<Args<'_>> {
+        let (rest, spans) = (&self.buffer[self.start + ahead..], self.decoder.spans());
+        (rest[0] == b'*' && !spans.is_empty()).then(|| Args::new(rest, spans))
+    }
+
+    /// Where the open transaction ends, and whether with `EXEC`.
+    fn find_end(&mut self, mut ahead: usize) -> Result<Option<(usize, bool)>, String> {
+        while let Some(length) = self.decode(ahead)? {
+            let is = |name| self.args(ahead).is_some_and(|args| args.is(0, name));
+            if is("exec") || is("discard") {
+                return Ok(Some((ahead + length, is("exec"))));
+            }
+            if is("multi") {
+                let at = self.position + ahead as u64;
+                return Err(format!("damaged at byte {at}: MULTI inside a transaction"));
+            }
+            ahead += length;
+        }
+        Ok(None)
+    }
+
+    /// False at the end of the file.
+    fn fill(&mut self) -> Result<bool, String> {
+        self.buffer.drain(..self.start);
+        self.start = 0;
+        let mut next = self.file.by_ref().take(READ_BYTES as u64);
+        let read = next.read_to_end(&mut self.buffer);
+        Ok(read.map_err(|error| error.to_string())? > 0)
+    }
+}

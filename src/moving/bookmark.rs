@@ -1,0 +1,97 @@
+//! How far an interrupted import of a snapshot got, in a file beside the imported one.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use crate::clock;
+use crate::rdb::Item;
+
+use super::arguments::Arguments;
+use super::input::Input;
+use super::loader::Loader;
+use super::pieces::{Piece, each_piece};
+
+/// Keys whose presence is checked with one command.
+const CHECKED_KEYS: usize = 1000;
+
+pub struct Bookmark {
+    path: PathBuf,
+    /// Identifies the file, the target and the filter.
+    of: String,
+}
+
+impl Bookmark {
+    /// `None` for a pipe or a bucket.
+    pub fn of(input: &Input, target: &str, arguments: &Arguments) -> Option<Bookmark> {
+        let (file, metadata) = input.regular_file()?;
+        let mut name = file.file_name()?.to_os_string();
+        name.push(".importing");
+        Some(Bookmark {
+            path: file.with_file_name(name),
+            of: format!(
+                "{} bytes modified at {}.{} into {target}, databases {:?}, pattern {:?}",
+                metadata.len(),
+                metadata.mtime(),
+                metadata.mtime_nsec(),
+                arguments.values("--db").collect::<Vec<_>>(),
+                arguments.value("--match")
+            ),
+        })
+    }
+
+    /// The offset at which to resume: 0 unless the target still has every key before the bookmark.
+    ///
+    /// # Errors
+    /// The file's or the connection's.
+    pub fn resume_at(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
+        let text = fs::read_to_string(&self.path).unwrap_or_default();
+        let position = text.split_once('\n').filter(|(of, _)| *of == self.of);
+        let position = position.and_then(|(_, position)| position.trim().parse().ok());
+        let Some(position) = position.filter(|position| *position > 0) else {
+            return Ok(0);
+        };
+        let (mut db, mut keys, mut is_intact) = (0, Vec::new(), true);
+        each_piece(input, &mut |piece, at| {
+            if let Piece::Item(Item::Entry(entry), _) = piece
+                && is_intact
+                && at < position
+                && (entry.expires_at_ms == 0 || entry.expires_at_ms > clock::now_ms())
+                && loader.filter.wants(entry.db, entry.key)?
+            {
+                if entry.db != db || keys.len() == CHECKED_KEYS {
+                    is_intact = has_all(loader, db, std::mem::take(&mut keys))?;
+                }
+                db = entry.db;
+                keys.push(entry.key.to_vec());
+            }
+            Ok(())
+        })?;
+        if is_intact && has_all(loader, db, keys)? {
+            eprintln!(
+                "an earlier import was interrupted: going on at byte {position} (--restart starts over)"
+            );
+            return Ok(position);
+        }
+        eprintln!(
+            "an earlier import was interrupted, and the target lacks keys of it: starting over"
+        );
+        Ok(0)
+    }
+
+    /// In a read-only folder nothing is noted, and an interrupted import starts over.
+    pub fn write(&self, position: u64) {
+        let _ = fs::write(&self.path, format!("{}\n{position}\n", self.of));
+    }
+
+    pub fn remove(&self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn has_all(loader: &mut Loader, db: u64, mut keys: Vec<Vec<u8>>) -> Result<bool, String> {
+    let count = keys.len() as i64;
+    keys.insert(0, b"EXISTS".to_vec());
+    Ok(count == 0
+        || loader.pipeline.select(db)? && loader.pipeline.call(&keys)?.int() == Some(count))
+}

@@ -1,0 +1,62 @@
+//! `--db` and `--match`: which keys an import takes. It touches no others.
+
+use crate::glob::Pattern;
+
+use super::arguments::Arguments;
+
+pub struct Filter {
+    /// Empty for all.
+    databases: Vec<u64>,
+    pattern: Option<(String, Pattern)>,
+}
+
+impl Filter {
+    /// # Errors
+    /// An option is invalid.
+    pub fn of(arguments: &Arguments) -> Result<Filter, String> {
+        let number = |text: &str| text.parse().map_err(|_| format!("--db {text}: no number"));
+        let databases: Result<_, _> = arguments.values("--db").map(number).collect();
+        if arguments.values("--match").count() > 1 {
+            return Err("--match can be given only once".into());
+        }
+        let prepared = |text: &str| match Pattern::new(text.as_bytes(), false) {
+            Ok(pattern) => Ok((text.to_string(), pattern)),
+            Err(refused) => Err(refused.0.to_string()),
+        };
+        Ok(Filter {
+            databases: databases?,
+            pattern: arguments.value("--match").map(prepared).transpose()?,
+        })
+    }
+
+    /// Adds a database, as `--db` does.
+    pub fn add_database(&mut self, db: u64) {
+        self.databases.push(db);
+    }
+
+    pub fn wants_all(&self) -> bool {
+        self.databases.is_empty() && self.pattern.is_none()
+    }
+
+    pub fn pattern(&self) -> Option<&str> {
+        self.pattern.as_ref().map(|(text, _)| text.as_str())
+    }
+
+    #[inline]
+    pub fn wants_database(&self, db: u64) -> bool {
+        self.databases.is_empty() || self.databases.contains(&db)
+    }
+
+    /// # Errors
+    /// The pattern is too expensive for this key.
+    #[inline]
+    pub fn wants(&self, db: u64, key: &[u8]) -> Result<bool, String> {
+        match &self.pattern {
+            _ if !self.wants_database(db) => Ok(false),
+            None => Ok(true),
+            Some((_, pattern)) => pattern
+                .matches(key)
+                .map_err(|refused| refused.0.to_string()),
+        }
+    }
+}
