@@ -42,6 +42,7 @@
 
 mod change;
 pub mod directory;
+mod dropped;
 mod libraries;
 mod memory;
 mod scripts;
@@ -61,6 +62,7 @@ use crate::config::Eviction;
 use crate::value::{Digest, EncodingLimits};
 
 pub use change::{Change, Row};
+pub use dropped::Dropped;
 pub use libraries::{Function, Library};
 pub use scripts::Script;
 pub use settings::{ScriptLimits, Undeclared, version_of_setting};

@@ -8,14 +8,16 @@
 //! | `place` | host, port, number of this following, with blanks between |
 //! | `at` | phase, replication id, offset, database, with blanks between |
 //! | `asked` | what was refused once, since keys would go: host, port, Unix time in ms |
+//! | `dropped` | see `dropped.rs`; exists from the first full sync at cluster version 2 on |
 
 use std::fmt;
 
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, Change, Dropped, Row, Table};
 
 const PLACE: &[u8] = b"place";
 const AT: &[u8] = b"at";
 const ASKED: &[u8] = b"asked";
+const DROPPED: &[u8] = b"dropped";
 
 /// How far a following is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +102,8 @@ pub struct Source {
     /// Unlike that of any other following.
     pub number: u64,
     pub reached: Reached,
+    /// `None`: unknown, as no full sync has begun at cluster version 2 or later.
+    pub dropped: Option<Dropped>,
 }
 
 impl Source {
@@ -108,13 +112,17 @@ impl Source {
         self.reached.phase != Phase::Left
     }
 
-    fn read(place: &[u8], at: &[u8]) -> Option<Source> {
+    fn read(place: &[u8], at: &[u8], dropped: Option<&[u8]>) -> Option<Source> {
         let mut words = std::str::from_utf8(place).ok()?.split(' ');
         Some(Source {
             host: words.next()?.to_string(),
             port: words.next()?.parse().ok()?,
             number: words.next()?.parse().ok()?,
             reached: Reached::read(at)?,
+            dropped: match dropped {
+                Some(row) => Some(Dropped::read(row)?),
+                None => None,
+            },
         })
     }
 }
@@ -145,7 +153,10 @@ impl Catalog {
     /// What the rows say of a source; `Err` where that makes no sense.
     pub(super) fn read_source(&self) -> Result<Option<Source>, ()> {
         match (self.row(Table::Source, PLACE), self.row(Table::Source, AT)) {
-            (Some(place), Some(at)) => Source::read(place, at).map(Some).ok_or(()),
+            (Some(place), Some(at)) => {
+                let dropped = self.row(Table::Source, DROPPED);
+                Source::read(place, at, dropped).map(Some).ok_or(())
+            }
             (None, None) => Ok(None),
             _ => Err(()),
         }
@@ -154,7 +165,7 @@ impl Catalog {
 
 /// Whether a row has a name that is known.
 pub(super) fn is_known(name: &[u8]) -> bool {
-    [PLACE, AT, ASKED].contains(&name)
+    [PLACE, AT, ASKED, DROPPED].contains(&name)
 }
 
 impl Change {
@@ -168,6 +179,7 @@ impl Change {
                 Row::put(Table::Source, PLACE, place),
                 Row::put(Table::Source, AT, at),
                 Row::removed(Table::Source, ASKED),
+                Row::removed(Table::Source, DROPPED),
             ],
         }
     }
@@ -179,6 +191,13 @@ impl Change {
             begins: false,
             rows: vec![Row::put(Table::Source, AT, at)],
         }
+    }
+
+    /// Also records the source's dropped writes. Needs cluster version 2.
+    pub fn with_dropped(mut self, dropped: &Dropped) -> Change {
+        let row = dropped.to_string().into_bytes();
+        self.rows.push(Row::put(Table::Source, DROPPED, row));
+        self
     }
 
     /// Somebody has asked to follow a server, and is to ask again.

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 /// The first one.
 pub const FIRST: u16 = 1;
 
-/// Adds `PUBLISH` and configurable limits in scripts, and the commands of Redis 8.8 and Valkey 9.1.
+/// Adds `PUBLISH` and configurable limits in scripts, the commands of Redis 8.8 and Valkey 9.1, and the count
+/// of a source's dropped writes.
 pub const SECOND: u16 = 2;
 
 /// The newest that this build speaks. It speaks every earlier one as well.

@@ -10,12 +10,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::catalog::{Catalog, Undeclared};
+use crate::catalog::{Catalog, Undeclared, version};
 use crate::lua::{self, Input};
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::calls::{Allowed, Calls, Inner};
 use super::context::Context;
+use super::following::READ_ONLY;
 use super::own;
 use super::script::functions::flags_of;
 use super::script::limits;
@@ -112,6 +113,9 @@ pub(super) fn run(
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
+        if !flags.no_writes && is_on_replica(context) {
+            return Err(READ_ONLY);
+        }
         let allows_full_memory = flags.allow_oom || flags.no_writes;
         if context.is_memory_full && !allows_full_memory {
             return Err(MEMORY_FULL);
@@ -146,12 +150,23 @@ pub(super) fn run(
         }
     };
     let no_writes = is_read_only || has_flag(body, b"no-writes");
+    if !no_writes && body.starts_with(b"#!") && is_on_replica(context) {
+        return Err(READ_ONLY);
+    }
     let allows_full_memory = no_writes || has_flag(body, b"allow-oom");
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
         return Err(MEMORY_FULL);
     }
     let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     outcome(lua::run(&sha, body, &input, &mut calls))
+}
+
+/// Whether a script that declares flags, but not `no-writes`, is refused before it runs, as on a Redis replica.
+fn is_on_replica(context: &Context<'_>) -> bool {
+    context.latest_catalog().follows()
+        && context.since(version::SECOND)
+        && !context.is_from_source()
+        && !context.catalog.is_eventual(context.db)
 }
 
 fn outcome(reply: Reply<'static>) -> Outcome<'static> {

@@ -8,16 +8,21 @@
 //! | 3 | how far it is then |
 //! | 4.. | commands, as `mutation` writes them |
 //!
+//! A write that cannot be logged is represented by a [`REFUSED`] command with a reason and a count, which every
+//! cluster version can apply. From version 2 on, the catalog counts these and the commands that fail here.
+//!
 //! Keys do not expire here meanwhile: the source says when one is gone, and may have kept it alive a moment before.
 
-use crate::catalog::{Change, Phase, Reached, version};
+use crate::catalog::{Change, Dropped, Phase, Reached, version};
 use crate::keyspace::Keyspace;
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::connection::{HELP, session};
 use super::context::Context;
+use super::eventual::is_of_no_database;
+use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
-use super::transaction::queued_command;
+use super::transaction::{EXEC, REFUSED, queued_command};
 
 /// Id of a step of a following.
 pub const FOLLOW: u16 = 794;
@@ -103,7 +108,42 @@ pub fn is_following(spec: &Spec) -> bool {
 /// Whether a command may be written while the cluster follows another server. What the log removes by itself
 /// is none: nobody proposes it then.
 pub fn may_write(spec: &Spec) -> bool {
-    is_following(spec) || spec.name.starts_with("__") && spec.id != super::EXEC
+    is_following(spec) || spec.name.starts_with("__") && spec.id != EXEC
+}
+
+/// Whether a client's logged command is refused as a whole while the cluster follows another server.
+pub fn is_refused_by_replica(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
+    if spec.id != EXEC || cluster_version < version::SECOND {
+        return spec.flags.has(Flags::WRITE) && !may_write(spec);
+    }
+    // A script in a transaction is refused only if it writes, as it is outside of one.
+    let (mut spans, mut inner) = (Vec::new(), Vec::new());
+    let args = mutation::head(command).and_then(|head| mutation::args(command, head, &mut spans));
+    args.is_none_or(|args| {
+        args.iter_from(2).any(|queued| {
+            queued_command(queued, &mut inner)
+                .is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
+        })
+    })
+}
+
+/// The reply to such a command.
+pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
+    match spec.id == EXEC && cluster_version >= version::SECOND {
+        true => Error::new(format!(
+            "EXECABORT Transaction discarded because of: {}",
+            READ_ONLY.0
+        )),
+        false => READ_ONLY,
+    }
+}
+
+/// The command that represents dropped writes in a step.
+pub fn dropped_writes(reason: &str, count: u64) -> Vec<u8> {
+    let (mut command, count) = (Vec::new(), count.to_string());
+    let arguments = [reason.as_bytes(), count.as_bytes()];
+    mutation::write_slices(&mut command, REFUSED, mutation::MANY, 0, &arguments);
+    command
 }
 
 /// What a client is told whose write is refused.
@@ -164,43 +204,76 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     Ok(Reply::Ok)
 }
 
-/// Answers how many commands were refused, with the first such error.
+/// Answers how many commands failed, and the first such error. From cluster version 2 on also the catalog's row of
+/// dropped writes, if there is one.
 fn step(
     context: &mut Context<'_>,
     args: Args<'_>,
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Outcome<'static> {
-    let source = context.latest_catalog().source();
-    let is_next = source.is_some_and(|source| {
+    let source = context.latest_catalog().source().filter(|source| {
         let number = parse_int(args.get(1)).map(|number| number as u64);
         source.is_followed()
             && Some(source.number) == number
             && source.reached.to_string().as_bytes() == args.get(2)
     });
-    if !is_next {
+    let Some(source) = source else {
         return Err(Error::new(format!(
             "{OVERTAKEN} the cluster is elsewhere by now"
         )));
-    }
+    };
     let reached = Reached::read(args.get(3));
     let reached = reached.ok_or(Error::fixed("ERR no such place of a source"))?;
-    let (mut refused, mut first, mut spans) = (0, None, Vec::new());
+    let counts = context.since(version::SECOND);
+    let begins_full_sync = reached.phase == Phase::Loading && reached != source.reached;
+    let (mut dropped, offset) = match counts && begins_full_sync {
+        true => (Some(Dropped::default()), 0),
+        false => (source.dropped.clone(), source.reached.offset),
+    };
+    let mut count = |reason: &str, writes: u64| {
+        if let Some(dropped) = &mut dropped {
+            dropped.add(reason, writes, offset);
+        }
+    };
+    let (mut failed, mut first, mut spans) = (0, None, Vec::new());
     let now_ms = context.now_ms;
     context.keys_ms = 0;
     for command in args.iter_from(4) {
         let Some((spec, db, args)) = queued_command(command, &mut spans) else {
             return Err(Error::fixed("ERR unreadable command of a source"));
         };
+        if counts && spec.id == REFUSED {
+            let writes = args.at(2).and_then(parse_int).unwrap_or(1);
+            count(&String::from_utf8_lossy(args.get(1)), writes as u64);
+            continue;
+        }
+        // Clients would never see the keys: an eventual database is not in the log.
+        let has_database = || !spec.publishes() && !is_of_no_database(spec);
+        if counts && context.latest_catalog().is_eventual(db.into()) && has_database() {
+            count(&format!("database {db} is eventual here"), 1);
+            continue;
+        }
         // Consumers of streams have their own times.
         let has_times = spec.group == Group::Stream;
         context.now_ms = if has_times { now_ms } else { 0 };
         if let Reply::Error(error) = run(context, spec, db, args) {
-            refused += 1;
+            failed += 1;
             first.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));
+            // The rest of the error may quote keys, which INFO must not show.
+            let code = error.0.split(' ').next().unwrap_or_default();
+            count(&format!("'{}' failed with {code}", spec.name), 1);
         }
     }
     (context.now_ms, context.keys_ms) = (now_ms, now_ms);
-    context.change_catalog(Change::reach(&reached))?;
-    let first = first.map_or(Reply::Null, Reply::bulk_owned);
-    Ok(Reply::Array(vec![Reply::Int(refused), first]))
+    let mut change = Change::reach(&reached);
+    let mut reply = vec![
+        Reply::Int(failed),
+        first.map_or(Reply::Null, Reply::bulk_owned),
+    ];
+    if let Some(dropped) = &dropped {
+        change = change.with_dropped(dropped);
+        reply.push(Reply::bulk_owned(dropped.to_string()));
+    }
+    context.change_catalog(change)?;
+    Ok(Reply::Array(reply))
 }

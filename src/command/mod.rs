@@ -86,7 +86,10 @@ pub use diagnostics::{LOOK, VALUE_DIGESTS};
 pub use eval::{brings_new, skip_scripts_of};
 pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script};
 pub use expiry::timeout_ms;
-pub use following::{FOLLOW, OVERTAKEN, READ_ONLY, is_following, may_write};
+pub use following::{
+    FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,
+    replica_refusal,
+};
 pub use help::help;
 pub use hll::registers as hll_registers;
 pub use introspect::command;

@@ -5,6 +5,7 @@
 //! inner one names come together for it and go home behind it. One that names keys only while it
 //! runs looks for them itself ([`Context::entry_anywhere`], [`Context::at`]).
 
+use crate::catalog::version;
 use crate::keyspace::Lent;
 use crate::resp::{Args, Reply, parse_int};
 use crate::slot::{shard_of, slot_of};
@@ -32,7 +33,11 @@ pub fn run_nested(
     listener: &mut impl Listener,
 ) -> Reply<'static> {
     if spec.publishes() {
-        if context.publishes {
+        let is_origin = context.publishes;
+        if context.is_from_source() && context.since(version::SECOND) {
+            // Each node delivers it when it has applied the writes before it.
+            listener.publish(spec, args, Fanout::Replica { is_origin });
+        } else if is_origin {
             listener.publish(spec, args, Fanout::Cluster);
         }
         return Reply::Int(0);

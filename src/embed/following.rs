@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::catalog::Source;
+use crate::catalog::{Dropped, Source};
 use crate::command::FOLLOW;
 use crate::config::{Config, Durability};
-use crate::follow::{Cluster, follow_sources};
+use crate::follow::{Applied, Cluster, follow_sources};
 use crate::node::FollowReport;
 use crate::remote::Place;
 use crate::tls::{self, Shown};
@@ -88,13 +88,17 @@ impl Cluster for Following {
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
         let begun = Instant::now();
         let mut state = self.followed.lock();
+        let number = state.source.as_ref().map(|source| source.number);
         loop {
             let left = at_least.saturating_sub(begun.elapsed());
             let source = state.source.clone();
             let source = source.filter(|source| state.leads && source.is_followed());
             let waited = match source {
                 _ if state.has_ended => return None,
-                Some(source) if left.is_zero() => return Some(source),
+                // The backoff does not apply to a new source.
+                Some(source) if left.is_zero() || Some(source.number) != number => {
+                    return Some(source);
+                }
                 Some(_) => self.followed.changed.wait_timeout(state, left),
                 None => {
                     let waited = self.followed.changed.wait(state);
@@ -145,11 +149,7 @@ impl Cluster for Following {
         Ok(place)
     }
 
-    fn step(
-        &self,
-        arguments: &[Vec<u8>],
-        is_durable: bool,
-    ) -> Result<(u64, Option<String>), String> {
+    fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
         let request = Request::internal(FOLLOW, arguments).map_err(|error| error.to_string())?;
         let level = match is_durable {
             true => Durability::High,
@@ -157,13 +157,18 @@ impl Cluster for Following {
         };
         let call = Call::new(Origin::Lane(self.lane.clone()), request).with(level);
         let reply = call.wait().map_err(|error| error.to_string())?;
-        let [Reply::Int(refused), first] = reply.items() else {
+        let [Reply::Int(failed), first, rest @ ..] = reply.items() else {
             return Err("a step that was answered with something else".into());
         };
         let first = first
             .as_bytes()
             .map(|text| String::from_utf8_lossy(text).into_owned());
-        Ok((*refused as u64, first))
+        let row = rest.first().and_then(Reply::as_bytes);
+        Ok(Applied {
+            failed: *failed as u64,
+            first_error: first,
+            dropped: row.and_then(Dropped::read),
+        })
     }
 
     fn report(&self, change: &mut dyn FnMut(&mut FollowReport)) {

@@ -4,15 +4,17 @@ use std::cell::RefCell;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use crate::catalog::{Phase, Reached, Source};
+use crate::catalog::{Dropped, Phase, Reached, Source};
 use crate::clock;
 use crate::limits::{DATABASES, RDB_PART_BYTES};
 use crate::rdb::{Dialect, Entry, FileReader, Item, read_value, seal, version_for};
 use crate::remote::{Behind, Remote};
+use crate::resp::parse_int;
 use crate::value::{EncodingLimits, Value};
 
-use super::translate::{append, command};
-use super::{Batch, Cluster};
+use super::Cluster;
+use super::batch::Batch;
+use super::translate::{append, command, database, missing_database};
 
 /// How often the source is told that somebody is there.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
@@ -26,7 +28,8 @@ impl Read for Shared<'_> {
     }
 }
 
-/// Takes all of the data in. The cluster is at `to` then.
+/// Takes all of the data in. Returns the position `to` with the database that the stream has
+/// selected there, and the dropped keys if they are counted.
 ///
 /// # Errors
 /// What went wrong. Where keys were taken, the next attempt begins anew.
@@ -35,12 +38,12 @@ pub fn load(
     source: &Source,
     remote: &mut Remote,
     behind: &Behind,
-    to: &Reached,
-) -> Result<(), String> {
-    let rest = {
+    mut to: Reached,
+) -> Result<(Reached, Option<Dropped>), String> {
+    let (rest, dropped) = {
         let remote = RefCell::new(&mut *remote);
         let reader = FileReader::new(Shared(&remote)).map_err(|damage| damage.to_string())?;
-        take_all(cluster, source, reader, &remote, to)?
+        take_all(cluster, source, reader, &remote, &mut to)?
     };
     remote.put_back(&rest);
     if let Behind::Mark(mark) = behind {
@@ -52,17 +55,17 @@ pub fn load(
         }
         remote.take(mark.len());
     }
-    Ok(())
+    Ok((to, dropped))
 }
 
-/// Answers what was read behind the data.
+/// Answers what was read behind the data, and the dropped keys.
 fn take_all<'r>(
     cluster: &impl Cluster,
     source: &Source,
     mut reader: FileReader<Shared<'r>>,
     remote: &'r RefCell<&'r mut Remote>,
-    to: &Reached,
-) -> Result<Vec<u8>, String> {
+    to: &mut Reached,
+) -> Result<(Vec<u8>, Option<Dropped>), String> {
     // Steps of an earlier attempt, which may still come into the log, are no part of this one.
     let at = Reached {
         phase: Phase::Loading,
@@ -70,12 +73,12 @@ fn take_all<'r>(
         offset: 0,
         db: 0,
     };
-    let mut batch = Batch::new();
+    let mut batch = Batch::default();
     for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
         batch.push(command(words, 0)?);
     }
     batch.commit(cluster, source, &source.reached, &at, false)?;
-    let mut batch = Batch::new();
+    let mut batch = Batch::default();
     let (mut told, mut has_more_databases) = (Instant::now(), false);
     loop {
         let dialect = reader.dialect();
@@ -86,21 +89,33 @@ fn take_all<'r>(
                     tracing::warn!("left out: keys in databases from {DATABASES} on");
                 }
                 has_more_databases = true;
-                cluster.report(&mut |report| report.left_out += u64::from(!entry.continues));
+                if !entry.continues {
+                    batch.drop_write(&missing_database(database(entry.db as i64)));
+                }
             }
-            Item::Entry(entry) => take(&entry, dialect, &mut batch)?,
+            Item::Entry(entry) => {
+                if let Err(why) = take(&entry, dialect, &mut batch) {
+                    tracing::warn!("left out: {why}");
+                    batch.drop_write("unreadable value in the snapshot");
+                }
+            }
             Item::Library(code) => {
                 batch.push(command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], 0)?)
             }
             Item::LeftOut(left_out) => {
                 let key = left_out.key.escape_ascii();
                 tracing::warn!("left out: '{key}', {}", left_out.what);
-                cluster.report(&mut |report| report.left_out += 1);
+                batch.drop_write(&format!("unsupported in the snapshot: {}", left_out.what));
+            }
+            // A replica passes on its master's stream, which does not select the database again.
+            Item::About(b"repl-stream-db", text) => {
+                let db = parse_int(text).ok_or("invalid repl-stream-db in the snapshot")?;
+                to.db = database(db.max(0));
             }
             Item::About(..) => {}
         }
         if batch.bytes >= RDB_PART_BYTES {
-            std::mem::replace(&mut batch, Batch::new()).commit(cluster, source, &at, &at, false)?;
+            std::mem::take(&mut batch).commit(cluster, source, &at, &at, false)?;
         }
         if told.elapsed() >= SIGN_OF_LIFE {
             told = Instant::now();
@@ -117,10 +132,10 @@ fn take_all<'r>(
             }
         }
     }
-    batch.commit(cluster, source, &at, to, true)?;
+    let dropped = batch.commit(cluster, source, &at, to, true)?;
     let position = reader.position();
     cluster.report(&mut |report| report.loaded_bytes = position);
-    Ok(reader.into_rest().0)
+    Ok((reader.into_rest().0, dropped))
 }
 
 /// Of a database that is here.

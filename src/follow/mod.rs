@@ -7,17 +7,25 @@
 //! session.rs   one connection to the source: how it begins, and what it acknowledges
 //! load.rs      its data, which replaces all keys
 //! stream.rs    its writes, in batches that end where a transaction does
+//! reader.rs    the bytes of that stream as commands
+//! batch.rs     what is logged together
 //! translate.rs a command of the source as the log has it
 //! ```
 //!
 //! Invariants
 //! - An offset is acknowledged once a quorum has all before it on disk: `WAIT` at the source means that.
+//! - No offset past a dropped write is acknowledged. The count of those is in the catalog, and changes with the
+//!   offset. Only a full sync resets it.
+//! - That count is unknown after a full sync below cluster version 2. Nothing is acknowledged then, and the first
+//!   connection at version 2 asks for a full sync.
 //! - A batch that another leader has overtaken changes nothing.
 //! - Nothing goes before the source has begun to send data of a version that this build knows.
 //!
 //! Not done here: what is refused to clients meanwhile (`node/`).
 
+mod batch;
 mod load;
+mod reader;
 mod session;
 mod stream;
 mod translate;
@@ -27,7 +35,7 @@ pub use translate::{absolute, append, expiry_option};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::catalog::{Reached, Source};
+use crate::catalog::{Dropped, Source};
 use crate::command::OVERTAKEN;
 use crate::node::FollowReport;
 use crate::remote::Place;
@@ -35,6 +43,15 @@ use crate::remote::Place;
 /// After how long a source is tried again that cannot be followed: first, and at most.
 const AGAIN_MIN: Duration = Duration::from_millis(200);
 const AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// The outcome of a step.
+pub struct Applied {
+    /// Commands that were answered with an error.
+    pub failed: u64,
+    pub first_error: Option<String>,
+    /// All dropped writes since the full sync began. `None`: unknown.
+    pub dropped: Option<Dropped>,
+}
 
 /// The cluster, as the thread that follows sees it.
 pub trait Cluster {
@@ -53,13 +70,8 @@ pub trait Cluster {
     /// What is wrong with the files that are needed for that.
     fn way_in(&self, source: &Source) -> Result<Place, String>;
 
-    /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`. Answers how
-    /// many of its commands were refused, with the first error.
-    fn step(
-        &self,
-        arguments: &[Vec<u8>],
-        is_durable: bool,
-    ) -> Result<(u64, Option<String>), String>;
+    /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`.
+    fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
 
     /// Tells how it goes.
     fn report(&self, change: &mut dyn FnMut(&mut FollowReport));
@@ -88,7 +100,7 @@ pub fn follow_sources(cluster: &impl Cluster) {
             last.clone_from(&trouble.text);
         }
         cluster.report(&mut |report| report.trouble.clone_from(&trouble.text));
-        again = match trouble.has_begun || is_overtaken {
+        again = match trouble.is_transient || is_overtaken {
             true => AGAIN_MIN,
             false => (again * 2).clamp(AGAIN_MIN, AGAIN_MAX),
         };
@@ -98,60 +110,15 @@ pub fn follow_sources(cluster: &impl Cluster) {
 /// Why following has ended.
 struct Trouble {
     text: String,
-    /// Something of the source came before.
-    has_begun: bool,
+    /// The next attempt needs no backoff.
+    is_transient: bool,
 }
 
 impl From<String> for Trouble {
     fn from(text: String) -> Trouble {
         Trouble {
             text,
-            has_begun: false,
+            is_transient: false,
         }
-    }
-}
-
-/// Commands that go into the log together.
-struct Batch {
-    /// The step's own arguments, then the commands.
-    arguments: Vec<Vec<u8>>,
-    bytes: usize,
-}
-
-impl Batch {
-    fn new() -> Batch {
-        Batch {
-            arguments: vec![Vec::new(); 3],
-            bytes: 0,
-        }
-    }
-
-    fn push(&mut self, command: Vec<u8>) {
-        self.bytes += command.len();
-        self.arguments.push(command);
-    }
-
-    fn is_empty(&self) -> bool {
-        self.bytes == 0
-    }
-
-    /// Writes it, and moves the cluster from one place to the next.
-    fn commit(
-        mut self,
-        cluster: &impl Cluster,
-        source: &Source,
-        from: &Reached,
-        to: &Reached,
-        is_durable: bool,
-    ) -> Result<(), String> {
-        self.arguments[0] = source.number.to_string().into_bytes();
-        self.arguments[1] = from.to_string().into_bytes();
-        self.arguments[2] = to.to_string().into_bytes();
-        let (refused, first) = cluster.step(&self.arguments, is_durable)?;
-        if let Some(first) = first {
-            tracing::warn!("{refused} commands of the source were refused, the first: {first}");
-            cluster.report(&mut |report| report.left_out += refused);
-        }
-        Ok(())
     }
 }

@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
-use crate::catalog::{Phase, Reached, Source};
+use crate::catalog::{Phase, Reached, Source, version};
 use crate::clock;
 use crate::remote::{Answer, Remote, await_file};
 
+use super::batch::Batch;
 use super::load::load;
 use super::stream::Stream;
-use super::{Batch, Cluster, Trouble};
+use super::{Cluster, Trouble};
 
 /// How long the source may be silent: it pings every 10 seconds unless it is told otherwise, and says that it
 /// lives while it prepares its data.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
+/// version can load, and refuses the sync if the data does not fit.
+const VALKEY_VERSION: &str = "9.2.0";
 
 /// What the source has agreed to.
 enum Begin {
@@ -30,42 +35,66 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
     let place = cluster.way_in(source)?;
     let mut remote = place.connect(PATIENCE)?;
     greet(&mut remote)?;
-    if source.reached.phase != Phase::Following {
+    let is_cluster_node = is_cluster_node(&mut remote)?;
+    cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
+    let here = &source.reached;
+    let is_synced = here.phase == Phase::Following;
+    let is_counted = source.dropped.is_some();
+    let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
+    if !can_resume {
         // A new leader may not have heard yet how far the cluster is. All would be sent again for nothing.
-        let here = &source.reached;
-        Batch::new().commit(cluster, source, here, here, false)?;
+        Batch::default().commit(cluster, source, here, here, false)?;
     }
-    let reached = match ask(&mut remote, &source.reached)? {
+    let (reached, dropped) = match ask(&mut remote, here, can_resume)? {
         Begin::Onward(reached) => {
-            if reached != source.reached {
+            if reached != *here {
                 // The next step begins where the log says that the cluster is.
-                Batch::new().commit(cluster, source, &source.reached, &reached, false)?;
+                Batch::default().commit(cluster, source, here, &reached, false)?;
             }
-            reached
+            (reached, source.dropped.clone())
         }
         Begin::Anew(to) => {
+            if is_synced && !can_resume {
+                tracing::warn!(
+                    "full sync from {place}: dropped writes were not counted before the upgrade"
+                );
+            }
+            if is_cluster_node {
+                tracing::warn!(
+                    "{place} is a Redis Cluster node: only the keys of its shard are replicated; quorate import \
+                     copies a whole cluster"
+                );
+            }
             tracing::info!("{place} sends its data");
             let behind = await_file(&mut remote)?;
-            load(cluster, source, &mut remote, &behind, &to)?;
-            tracing::info!("{place}: its data is here, up to offset {}", to.offset);
-            to
+            let loaded = load(cluster, source, &mut remote, &behind, to)?;
+            tracing::info!(
+                "{place}: its data is here, up to offset {}",
+                loaded.0.offset
+            );
+            loaded
         }
     };
+    if dropped.is_none() {
+        tracing::warn!(
+            "no offset is acknowledged to {place} until every node is upgraded: WAIT there times out"
+        );
+    }
     cluster.report(&mut |report| {
         (report.is_connected, report.heard_ms) = (true, clock::now_ms());
         report.offset_received = reached.offset;
         report.trouble.clear();
     });
-    let followed = Stream::new(cluster, source, reached).follow(&mut remote);
-    followed.map_err(|text| Trouble {
-        text,
-        has_begun: true,
-    })
+    Stream::new(cluster, source, reached, dropped).follow(&mut remote)
 }
 
 /// Says what this understands. Not where it listens: a Sentinel would take it for a replica that it may command.
 fn greet(remote: &mut Remote) -> Result<(), String> {
-    let asked: [&[&str]; 2] = [&["PING"], &["REPLCONF", "capa", "eof", "capa", "psync2"]];
+    let asked: [&[&str]; 3] = [
+        &["PING"],
+        &["REPLCONF", "capa", "eof", "capa", "psync2"],
+        &["REPLCONF", "version", VALKEY_VERSION],
+    ];
     for words in asked {
         let answer = remote.call(words).map_err(|error| error.to_string())?;
         // An old server does not know all of it, and does without.
@@ -78,8 +107,15 @@ fn greet(remote: &mut Remote) -> Result<(), String> {
     Ok(())
 }
 
-fn ask(remote: &mut Remote, reached: &Reached) -> Result<Begin, String> {
-    let is_onward = reached.phase == Phase::Following;
+/// Whether the source runs in cluster mode, if its user may ask that.
+fn is_cluster_node(remote: &mut Remote) -> Result<bool, String> {
+    let info = remote
+        .call(&["INFO", "cluster"])
+        .map_err(|error| error.to_string())?;
+    Ok(info.text().lines().any(|line| line == "cluster_enabled:1"))
+}
+
+fn ask(remote: &mut Remote, reached: &Reached, is_onward: bool) -> Result<Begin, String> {
     // It names the first byte that is wanted.
     let next = (reached.offset + 1).to_string();
     let request = match is_onward {

@@ -4,14 +4,19 @@ use std::collections::HashSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::catalog::{Reached, Source};
+use crate::catalog::{Dropped, Reached, Source, version};
 use crate::clock;
-use crate::limits::{DATABASES, RDB_PART_BYTES, TRANSACTION_BYTES_MAX};
+use crate::command::is_of_no_database;
+use crate::limits::{
+    DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
+};
 use crate::remote::{Remote, encode};
-use crate::resp::{Decoded, Decoder, parse_int};
+use crate::resp::parse_int;
 
-use super::translate::{absolute, command_at};
-use super::{Batch, Cluster};
+use super::batch::Batch;
+use super::reader::{CommandReader, Skipped};
+use super::translate::{absolute, command_at, database, find, missing_database, shown_name};
+use super::{Cluster, Trouble};
 
 /// How often the source is told how far the cluster is, as Redis' replicas do.
 const ACKNOWLEDGED_EVERY: Duration = Duration::from_secs(1);
@@ -22,6 +27,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// For how long the source may be silent.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
+/// Distinct reasons for dropped writes that one connection logs.
+const LOGGED_REASONS_MAX: usize = 1000;
+
 /// Following it, command by command.
 pub struct Stream<'c, C> {
     cluster: &'c C,
@@ -29,41 +37,67 @@ pub struct Stream<'c, C> {
     /// How far the cluster is, and how far with the batch.
     reached: Reached,
     next: Reached,
+    /// The writes that were dropped up to `reached`. `None`: unknown.
+    dropped: Option<Dropped>,
     batch: Batch,
     committed: Instant,
     in_transaction: bool,
     /// The source wants to know how far the cluster is.
     is_asked: bool,
-    /// Commands that were left out, which are said once.
-    unknown: HashSet<String>,
+    logged_reasons: HashSet<String>,
+}
+
+/// A reconnect is likely to help.
+fn disconnected(error: io::Error) -> Trouble {
+    Trouble {
+        text: error.to_string(),
+        is_transient: true,
+    }
 }
 
 impl<'c, C: Cluster> Stream<'c, C> {
-    pub fn new(cluster: &'c C, source: &'c Source, reached: Reached) -> Self {
+    pub fn new(
+        cluster: &'c C,
+        source: &'c Source,
+        reached: Reached,
+        dropped: Option<Dropped>,
+    ) -> Self {
         Stream {
             cluster,
             source,
             next: reached.clone(),
             reached,
-            batch: Batch::new(),
+            dropped,
+            batch: Batch::default(),
             committed: Instant::now(),
             in_transaction: false,
             is_asked: false,
-            unknown: HashSet::new(),
+            logged_reasons: HashSet::new(),
         }
     }
 
-    /// Takes what comes until the source is not to be followed any more.
+    /// Takes what comes until the source is not to be followed any more, or needs a full sync.
     ///
     /// # Errors
     /// Why that ends before.
-    pub fn follow(mut self, remote: &mut Remote) -> Result<(), String> {
-        let failed = |error: io::Error| error.to_string();
-        remote.set_patience(Some(LOOK_EVERY)).map_err(failed)?;
+    pub fn follow(mut self, remote: &mut Remote) -> Result<(), Trouble> {
+        let first_offset = self.reached.offset;
+        self.run(remote).map_err(|mut trouble| {
+            // Without progress, the same bytes would fail in the same way.
+            trouble.is_transient |= self.reached.offset > first_offset;
+            trouble
+        })
+    }
+
+    fn run(&mut self, remote: &mut Remote) -> Result<(), Trouble> {
+        remote
+            .set_patience(Some(LOOK_EVERY))
+            .map_err(disconnected)?;
         let (mut told, mut heard) = (Instant::now(), Instant::now());
+        let mut reader = CommandReader::default();
         self.acknowledge(remote)?;
         loop {
-            self.take(remote)?;
+            self.take(&mut reader, remote)?;
             if !self.in_transaction && self.next != self.reached {
                 self.commit()?;
             }
@@ -71,52 +105,50 @@ impl<'c, C: Cluster> Stream<'c, C> {
                 told = Instant::now();
                 self.acknowledge(remote)?;
             }
-            if !self.cluster.still_follows(self.source) {
+            let needs_full_sync =
+                self.dropped.is_none() && self.cluster.version() >= version::SECOND;
+            if needs_full_sync || !self.cluster.still_follows(self.source) {
                 return Ok(());
             }
             match remote.fill() {
-                Ok(()) => heard = Instant::now(),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    if heard.elapsed() > SILENT_MAX {
-                        return Err("it is silent".into());
-                    }
+                Ok(()) => {
+                    heard = Instant::now();
+                    let now_ms = clock::now_ms();
+                    self.cluster.report(&mut |report| report.heard_ms = now_ms);
                 }
-                Err(error) => return Err(failed(error)),
+                Err(error)
+                    if error.kind() == io::ErrorKind::TimedOut && heard.elapsed() <= SILENT_MAX => {
+                }
+                Err(error) => return Err(disconnected(error)),
             }
         }
     }
 
     /// Takes the commands that have come whole, as many as make a batch.
-    fn take(&mut self, remote: &mut Remote) -> Result<(), String> {
-        let mut decoder = Decoder::default();
+    fn take(&mut self, reader: &mut CommandReader, remote: &mut Remote) -> Result<(), String> {
         loop {
-            let bytes = remote.pending();
-            let used = match decoder.decode(bytes) {
-                _ if bytes.is_empty() => break,
-                Err(error) => return Err(format!("what it sends makes no sense: {}", error.0)),
-                Ok(Decoded::Incomplete) => break,
-                // An empty line: a sign of life, which counts.
-                Ok(Decoded::Inline(used)) => used,
-                Ok(Decoded::Request(used)) => {
-                    let spans = decoder.spans().iter();
-                    let words = spans.map(|span| &bytes[span.start as usize..span.end as usize]);
-                    self.take_command(&words.collect::<Vec<_>>())?;
-                    used
+            let used = reader.feed(remote.pending());
+            remote.take(used.map_err(|why| format!("protocol error in the stream: {why}"))?);
+            if !reader.is_complete() {
+                break;
+            }
+            let words = reader.arguments();
+            match reader.skipped() {
+                None => self.take_command(&words)?,
+                Some(Skipped::Inline) => self.drop_write("inline command".into()),
+                Some(Skipped::TooLarge) => {
+                    self.drop_write(format!("'{}' is too large", shown_name(&words)));
                 }
-            };
-            self.next.offset += used as u64;
-            remote.take(used);
+            }
+            self.next.offset += reader.wire_bytes();
+            reader.reset();
             if self.batch.bytes >= RDB_PART_BYTES && !self.in_transaction {
                 self.commit()?;
             }
-            if self.batch.bytes > TRANSACTION_BYTES_MAX {
-                return Err("it sends a transaction that is too large".into());
-            }
         }
-        let received = self.next.offset + remote.pending().len() as u64;
-        self.cluster.report(&mut |report| {
-            (report.offset_received, report.heard_ms) = (received, clock::now_ms());
-        });
+        let received = self.next.offset + reader.wire_bytes() + remote.pending().len() as u64;
+        self.cluster
+            .report(&mut |report| report.offset_received = received);
         Ok(())
     }
 
@@ -124,6 +156,12 @@ impl<'c, C: Cluster> Stream<'c, C> {
         let Some(name) = words.first() else {
             return Ok(());
         };
+        let is = |at: usize, name: &[u8]| {
+            words
+                .get(at)
+                .is_some_and(|word| word.eq_ignore_ascii_case(name))
+        };
+        let has_database = usize::from(self.next.db) < DATABASES;
         match &name.to_ascii_lowercase()[..] {
             b"ping" => {}
             b"replconf" => self.is_asked = true,
@@ -131,68 +169,82 @@ impl<'c, C: Cluster> Stream<'c, C> {
             b"exec" => self.in_transaction = false,
             b"select" => {
                 let db = words.get(1).and_then(|db| parse_int(db));
-                let db = db.ok_or("it selects no database")?;
-                // One above the last is any of those that are not here.
-                self.next.db = u8::try_from(db).unwrap_or(u8::MAX);
+                self.next.db = database(db.ok_or("invalid SELECT in the stream")?);
             }
-            // Subscribers of the source have it from there.
-            b"publish" | b"spublish" => {}
-            _ if usize::from(self.next.db) >= DATABASES => {
-                self.leave_out(format!("what is in databases from {DATABASES} on"));
+            // Valkey replicates the state of slot migrations, which is no data.
+            b"cluster" if is(1, b"setslot") => {}
+            _ if has_database => self.log(words, self.next.db)?,
+            b"flushdb" => {}
+            // `FLUSHALL`, `FUNCTION LOAD`, `PUBLISH` and the like do the same in every database.
+            _ if find(words).is_some_and(|spec| spec.publishes() || is_of_no_database(spec)) => {
+                self.log(words, 0)?;
             }
-            _ => {
-                let translated = absolute(words, clock::now_ms());
-                let translated: Option<Vec<&[u8]>> = translated
-                    .as_ref()
-                    .map(|words| words.iter().map(Vec::as_slice).collect());
-                let words = translated.as_deref().unwrap_or(words);
-                match command_at(words, self.next.db, || self.cluster.version()) {
-                    Ok(bytes) => self.batch.push(bytes),
-                    Err(why) => self.leave_out(why),
-                }
-            }
+            _ => self.drop_write(missing_database(self.next.db)),
         }
+        Ok(())
+    }
+
+    fn log(&mut self, words: &[&[u8]], db: u8) -> Result<(), String> {
+        let translated = absolute(words, clock::now_ms());
+        let translated: Option<Vec<&[u8]>> = translated
+            .as_ref()
+            .map(|words| words.iter().map(Vec::as_slice).collect());
+        let words = translated.as_deref().unwrap_or(words);
+        let command = match command_at(words, db, || self.cluster.version()) {
+            Ok(command) => command,
+            Err(reason) => {
+                self.drop_write(reason);
+                return Ok(());
+            }
+        };
+        // A transaction that does not fit into one step is applied in several: whole, but not atomically.
+        let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
+            || (self.batch.commands() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
+                && self.cluster.version() < version::SECOND);
+        if is_full && !self.batch.is_empty() {
+            self.commit()?;
+        }
+        self.batch.push(command);
         Ok(())
     }
 
     /// A module's command, or one of a later server: without it the rest is still worth having.
     #[cold]
-    fn leave_out(&mut self, why: String) {
-        self.cluster.report(&mut |report| report.left_out += 1);
-        if self.unknown.len() < 1000 && self.unknown.insert(why.clone()) {
-            tracing::warn!("left out: {why}");
+    fn drop_write(&mut self, reason: String) {
+        self.batch.drop_write(&reason);
+        if self.logged_reasons.len() < LOGGED_REASONS_MAX && !self.logged_reasons.contains(&reason)
+        {
+            tracing::warn!("dropped a write of the source: {reason}");
+            self.logged_reasons.insert(reason);
         }
     }
 
     fn commit(&mut self) -> Result<(), String> {
-        let batch = std::mem::replace(&mut self.batch, Batch::new());
+        let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
         // Signs of life alone need no place in the log of their own, but for who waits for an offset.
         if is_empty && self.committed.elapsed() < ACKNOWLEDGED_EVERY {
             return Ok(());
         }
-        batch.commit(
-            self.cluster,
-            self.source,
-            &self.reached,
-            &self.next,
-            !is_empty,
-        )?;
+        let (from, to) = (&self.reached, &self.next);
+        self.dropped = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
         self.committed = Instant::now();
         self.reached = self.next.clone();
         Ok(())
     }
 
-    /// Tells the source up to where a quorum has all.
-    fn acknowledge(&mut self, remote: &mut Remote) -> Result<(), String> {
+    /// Tells the source up to where a quorum has all. Repeating an old offset keeps the link alive.
+    fn acknowledge(&mut self, remote: &mut Remote) -> Result<(), Trouble> {
         self.is_asked = false;
-        // What came since and holds nothing to write is here as well.
-        let offset = match self.batch.is_empty() && !self.in_transaction {
-            true => self.next.offset,
-            false => self.reached.offset,
+        let offset = match self.dropped.as_ref().map(Dropped::complete_offset) {
+            None => 0,
+            Some(Some(offset)) => offset,
+            // What came since and holds nothing to write is here as well.
+            Some(None) if self.batch.is_empty() && !self.in_transaction => self.next.offset,
+            Some(None) => self.reached.offset,
         };
         let mut request = Vec::new();
         encode(&["REPLCONF", "ACK", &offset.to_string()], &mut request);
-        remote.send(&request).map_err(|error| error.to_string())
+        remote.send(&request).map_err(disconnected)
     }
 }

@@ -5,11 +5,15 @@ use std::sync::LazyLock;
 
 use crate::catalog::version;
 use crate::command::{Flags, Route, Spec, mutation, table};
+use crate::limits::{ARGS_MAX_VERSION_1, DATABASES};
 use crate::resp::parse_int;
 use crate::value::{Value, ValueRef};
 
 /// Bytes of elements that go with one command.
 const COMMAND_BYTES: usize = 256 * 1024;
+
+/// Bytes of an unknown command's name that are shown.
+const NAME_BYTES_MAX: usize = 64;
 
 /// What is done with a command's words.
 type Each<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
@@ -35,12 +39,33 @@ pub fn find(words: &[&[u8]]) -> Option<&'static Spec> {
         .copied()
 }
 
+/// The name of a command, for a message.
+pub fn shown_name(words: &[&[u8]]) -> String {
+    let name = words.first().copied().unwrap_or_default();
+    let name = name[..name.len().min(NAME_BYTES_MAX)].to_ascii_lowercase();
+    name.escape_ascii().to_string()
+}
+
+/// A database of the source as the catalog has it: the highest number stands for all from there on.
+pub fn database(number: i64) -> u8 {
+    u8::try_from(number).unwrap_or(u8::MAX)
+}
+
+/// The reason for dropping a write to a database above the last.
+pub fn missing_database(db: u8) -> String {
+    let more = if db == u8::MAX { " or above" } else { "" };
+    format!(
+        "database {db}{more} does not exist here (the last is {})",
+        DATABASES - 1
+    )
+}
+
 /// As [`command_at`], for a command that every cluster version has.
 pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
     command_at(words, db, || version::FIRST)
 }
 
-/// A command as the log has it. `cluster_version` is asked only for commands that came after the first.
+/// A command as the log has it. `cluster_version` is asked only for commands that the first cannot take.
 ///
 /// # Errors
 /// It is not known here, is none on keys, or is none that another server may send: it has the keys, not the cluster.
@@ -48,20 +73,25 @@ pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
 pub fn command_at(
     words: &[&[u8]],
     db: u8,
-    cluster_version: impl FnOnce() -> u16,
+    cluster_version: impl Fn() -> u16,
 ) -> Result<Vec<u8>, String> {
-    let shown = || String::from_utf8_lossy(words.first().unwrap_or(&&b""[..])).into_owned();
     let is_on_keys = |spec: &&Spec| {
-        spec.route != Route::Session
+        (spec.route != Route::Session || spec.publishes())
             && !spec.flags.has(Flags::ADMIN)
             && !spec.name.starts_with("__")
     };
     let spec = find(words).filter(|spec| is_on_keys(spec) && spec.accepts(words.len()));
-    let spec = spec.ok_or_else(|| format!("the command '{}' is not known here", shown()))?;
+    let spec = spec.ok_or_else(|| format!("unsupported command '{}'", shown_name(words)))?;
     if spec.version > version::FIRST && spec.version > cluster_version() {
         return Err(format!(
             "the command '{}' needs cluster version {}: upgrade every node",
             spec.name, spec.version
+        ));
+    }
+    if words.len() > ARGS_MAX_VERSION_1 && cluster_version() < version::SECOND {
+        return Err(format!(
+            "'{}' takes at most {ARGS_MAX_VERSION_1} arguments until every node is upgraded",
+            spec.name
         ));
     }
     let mut bytes = Vec::new();
@@ -103,8 +133,9 @@ pub fn absolute(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
         let at_ms = left_ms.checked_add(now_ms as i64)?.max(1);
         Some(at_ms.to_string().into_bytes())
     };
-    let mut owned: Vec<Vec<u8>> = words.iter().map(|word| word.to_vec()).collect();
+    let copy = || -> Vec<Vec<u8>> { words.iter().map(|word| word.to_vec()).collect() };
     if is(0, "expire") || is(0, "pexpire") {
+        let mut owned = copy();
         owned[2] = at_ms(2, if is(0, "expire") { 1000 } else { 1 })?;
         owned[0] = b"PEXPIREAT".to_vec();
         return Some(owned);
@@ -115,12 +146,14 @@ pub fn absolute(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
         return Some(vec![b"SET".to_vec(), key?, value?, b"PXAT".to_vec(), at_ms]);
     }
     if let Some(found) = expiry_option(words).filter(|at| is(*at, "ex") || is(*at, "px")) {
+        let mut owned = copy();
         owned[found + 1] = at_ms(found + 1, if is(found, "ex") { 1000 } else { 1 })?;
         owned[found] = b"PXAT".to_vec();
         return Some(owned);
     }
     let is_absolute = || (4..words.len()).any(|at| is(at, "absttl"));
     if is(0, "restore") && words.get(2) != Some(&&b"0"[..]) && !is_absolute() {
+        let mut owned = copy();
         owned[2] = at_ms(2, 1)?;
         owned.push(b"ABSTTL".to_vec());
         return Some(owned);

@@ -3,13 +3,15 @@
 //! A bound that users may want to change is a setting instead (`config`). What nodes may take of each
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `room.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
-//! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, all else in this file.
+//! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `follow.rs`,
+//! all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
 mod apply;
 mod disk;
 mod eventual;
+mod follow;
 mod peers;
 mod pubsub;
 mod room;
@@ -18,6 +20,7 @@ mod scripts;
 pub use apply::*;
 pub use disk::*;
 pub use eventual::*;
+pub use follow::*;
 pub use peers::*;
 pub use pubsub::*;
 pub use room::*;

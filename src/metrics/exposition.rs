@@ -120,6 +120,7 @@ pub fn exposition(snapshot: &Snapshot) -> String {
         }
     }
     instance(&mut page, snapshot);
+    source(&mut page, &snapshot.replication);
     by_command(&mut page, snapshot);
     by_database(&mut page, snapshot);
     durations(&mut page, snapshot);
@@ -149,17 +150,76 @@ fn instance(page: &mut Page, snapshot: &Snapshot) {
             ("master_port", text(replication, "master_port")),
         ];
         let (silence, link) = ("redis_master_last_io_seconds_ago", "redis_master_link_up");
-        page.family(silence, GAUGE, "Seconds since the leader was heard.");
+        page.family(
+            silence,
+            GAUGE,
+            "Seconds since the leader, or the leader's source, was heard.",
+        );
         page.value(
             silence,
             &leader,
             number(replication, "master_last_io_seconds_ago"),
         );
-        page.family(link, GAUGE, "Whether the leader is heard.");
+        page.family(
+            link,
+            GAUGE,
+            "Whether the link to the leader, or from the leader to its source, is up.",
+        );
         page.value(
             link,
             &leader,
             flag(text(replication, "master_link_status") == "up"),
+        );
+        for (field, help) in [
+            (
+                "master_sync_in_progress",
+                "Whether a full sync from the source is being loaded.",
+            ),
+            (
+                "slave_repl_offset",
+                "The applied offset of the source, or log index of the leader.",
+            ),
+        ] {
+            let name = format!("redis_{field}");
+            page.family(&name, GAUGE, help);
+            page.value(&name, &leader, number(replication, field));
+        }
+    }
+}
+
+/// The source that the cluster follows. Only the leader knows the state of the link.
+fn source(page: &mut Page, replication: &Fields) {
+    let mut gauge = |name: &str, help: &str, value: f64| {
+        let name = format!("quorate_source_{name}");
+        page.family(&name, GAUGE, help);
+        page.value(&name, &[], value);
+    };
+    let is_followed = !["", "left"].contains(&text(replication, "quorate_source_phase"));
+    gauge(
+        "configured",
+        "Whether the cluster follows a source (REPLICAOF).",
+        flag(is_followed),
+    );
+    if is_followed {
+        let help = "Writes of the source that were dropped since its last full sync; -1: unknown.";
+        gauge(
+            "dropped_writes",
+            help,
+            number(replication, "quorate_source_left_out"),
+        );
+    }
+    let link = text(replication, "quorate_source_link");
+    if !link.is_empty() {
+        gauge(
+            "link_up",
+            "Whether the source is connected and synced.",
+            flag(link == "up"),
+        );
+        let help = "Bytes received from the source and not applied yet.";
+        gauge(
+            "lag_bytes",
+            help,
+            number(replication, "quorate_source_lag_bytes"),
         );
     }
 }

@@ -9,7 +9,7 @@
 //! | `backup` | the same into a folder or a bucket, of which the newest stay | `backup.rs` |
 //! | `verify` | reads a file to its end | `verify.rs` |
 //! | `compare` | what two servers hold | `compare.rs` |
-//! | `cutover` | from a Redis that is followed to who follows it | `cutover.rs` |
+//! | `cutover` | from a Redis that is followed to who follows it | `cutover/` |
 //!
 //! ```text
 //! input.rs, manifest.rs -> pieces.rs (aof.rs, json_read.rs) -> survey.rs, then replay.rs -> loader.rs -> pipeline.rs

@@ -10,7 +10,7 @@ use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
 use crate::metrics::{BackupInfo, Counters};
 use crate::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
 use crate::session::{ReplyMode, Session, Watched};
-use crate::shard::Caller;
+use crate::shard::{Caller, DEMOTED};
 
 use super::blocking::{Blocking, Wait};
 use super::client_view::ClientView;
@@ -73,6 +73,8 @@ pub struct Client {
     pub waited_index: u64,
     /// Its command that may wait for a key.
     pub blocking: Blocking,
+    /// `REPLICAOF` has ended its blocking command. As in Redis, its connection closes after that reply.
+    pub is_demoted: bool,
     /// Its core keeps something for it, and is to be told of its end.
     pub is_followed: bool,
     /// What comes for it instead of further replies; it closes behind that.
@@ -312,9 +314,28 @@ impl Client {
             self.remote -= 1;
             self.is_pausing &= self.remote > 0;
         }
-        if self.blocking.is_under_way() {
-            self.blocking.answered(number);
+        match self.blocking.is_under_way() {
+            true => self.fill_place_while_blocked(number, write),
+            false => self.fill_place(number, write),
         }
+    }
+
+    #[cold]
+    fn fill_place_while_blocked(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        self.blocking.answered(number);
+        let mut is_demoted = false;
+        self.fill_place(number, &mut |out| {
+            let before = out.len();
+            write(out);
+            // The shard may be on another core, and then only the bytes of its reply come here.
+            let error = out[before..].strip_prefix(b"-");
+            is_demoted = error.is_some_and(|error| error.starts_with(DEMOTED.0.as_bytes()));
+        });
+        self.is_demoted |= is_demoted && !self.blocking.is_under_way();
+    }
+
+    #[inline]
+    fn fill_place(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let place = number.wrapping_sub(self.oldest) as usize;
         if place > 0 {
             let mut bytes = Vec::new();

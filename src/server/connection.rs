@@ -148,6 +148,10 @@ impl Connection {
         engine: &mut Engine,
         wire: &mut Wire,
     ) -> usize {
+        if self.client.is_demoted {
+            (self.phase, self.still_sends) = (Phase::Ending, true);
+            return bytes.len();
+        }
         let output_max = OUTPUT_BYTES_PAUSE.saturating_sub(self.transport.unsent_bytes());
         let client = &mut self.client;
         let (used, flow) = self

@@ -199,6 +199,9 @@ impl Front for Connections {
                 continue;
             };
             connection.dirty = false;
+            if connection.client.is_demoted {
+                connection.end();
+            }
             let goes_on = connection.is_behind && !connection.client.blocking.is_under_way();
             connection.is_behind &= !goes_on;
             if connection.is_fed() {

@@ -44,5 +44,5 @@ pub use delivery::{Caller, CommandId, Delivery, Local, Part, WaiterId};
 pub use execute::Host;
 pub use loan::{Loan, LoanId, ShardMessage};
 pub use replace::Replaced;
-pub use waiting::{Call, Ending};
+pub use waiting::{Call, DEMOTED, Ending};
 pub use worker::Shard;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::clock;
-use crate::command::{Context, Group, READ_ONLY, Rng, Route, mutation};
+use crate::command::{Context, Group, Rng, Route, mutation, replica_refusal};
 use crate::config::Durability;
 use crate::keyspace::Keyspace;
 use crate::metrics::Timing;
@@ -110,9 +110,8 @@ impl Shard {
             };
             return self.call_and_answer(id, word, answer, host);
         }
-        host.reply(command.origin, caller, &mut |out| {
-            encode_error(&READ_ONLY, out)
-        });
+        let error = replica_refusal(command.spec, self.catalog.version());
+        host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
     }
 
     /// What the command of a client of this node asks for, where it may have to wait.

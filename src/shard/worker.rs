@@ -10,7 +10,7 @@ use std::time::Instant;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::command::{
-    Context, Flags, Reach, Rng, Spec, by_id, each_place, may_write, mutation, own,
+    Context, Reach, Rng, Spec, by_id, each_place, is_refused_by_replica, mutation, own,
 };
 use crate::config::First;
 use crate::keyspace::{AHEAD, Compaction, Keyspace, OrderSlice, Outlet, Pool, Recording, Victims};
@@ -70,8 +70,9 @@ pub struct Shard {
     /// The turn was over before the deliveries were.
     interrupted: bool,
     pub(super) spans: Vec<Span>,
-    /// The cluster follows another server: of the delivery that runs, what clients write is refused.
-    refuses: bool,
+    /// The cluster follows another server: of the delivery that runs, what clients write is refused, by
+    /// the rules of this cluster version.
+    refuses: Option<u16>,
     /// Stands in where the log holds what this version cannot run: the node must stop.
     pub(super) fault: Option<String>,
 }
@@ -126,7 +127,7 @@ impl Shard {
             replacing: false,
             interrupted: false,
             spans: Vec::new(),
-            refuses: false,
+            refuses: None,
             fault: None,
         }
     }
@@ -430,7 +431,7 @@ impl Shard {
     fn run_delivery(&mut self, delivery: &Delivery, host: &mut impl Host) -> bool {
         if self.cursor.part == 0 && self.cursor.caller == 0 && self.cursor.command == 0 {
             // The same for every shard: what the delivery itself changes counts from the next one on.
-            self.refuses = self.catalog.follows();
+            self.refuses = self.catalog.follows().then(|| self.catalog.version());
         }
         while let Some(part) = delivery.parts.get(self.cursor.part) {
             let commands = &delivery.payload[part.commands.clone()];
@@ -540,11 +541,10 @@ impl Shard {
 
     #[inline]
     fn step(&mut self, command: &Command<'_>, host: &mut impl Host) -> Step {
-        let is_refused = || {
-            let is_read = command.caller.is_some_and(|caller| caller.read);
-            !is_read && !may_write(command.spec) && command.spec.flags.has(Flags::WRITE)
-        };
-        if self.refuses && is_refused() {
+        if let Some(version) = self.refuses
+            && !command.caller.is_some_and(|caller| caller.read)
+            && is_refused_by_replica(command.spec, command.bytes, version)
+        {
             self.refuse(command, host);
             return Step::Done;
         }

@@ -117,13 +117,13 @@ fn those_of_a_followed_redis_wait_for_version_2() {
     });
     let mut source = entrance.open(PATIENCE).unwrap();
     let pushed = source.call(&request(&["RPUSH", "list"], "x")).unwrap();
-    eventually("the command is held back", || {
+    eventually("the command is dropped", || {
         cluster.said(0).contains("at most 1048576 arguments")
     });
     assert_eq!(cluster.connect(0).ask("EXISTS list"), integer(0));
     cluster.stop(0);
     cluster.start(0, &[]);
-    eventually("it arrives", || {
+    eventually("the full sync at version 2 brings it", || {
         cluster.ask(0, "LLEN list").as_ref() == Some(&pushed)
     });
 }

@@ -61,6 +61,8 @@ pub struct Awaited {
     pub until_ms: u64,
     /// So many were found to have it so far.
     pub found: usize,
+    /// The cluster followed no source when the wait began. If it begins to, the wait ends.
+    pub began_on_primary: bool,
 }
 
 /// What was found in the end.

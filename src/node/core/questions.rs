@@ -283,6 +283,8 @@ pub enum Purpose {
     Aborted,
     LastSave,
     Cluster(ClusterQuery),
+    /// `ROLE` while the cluster follows a source.
+    ReplicaRole,
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
     SlotKeys,
     /// `PUBSUB ..`

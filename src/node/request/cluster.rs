@@ -33,7 +33,7 @@ pub(super) const FUNCTIONS: Functions = &[
     }),
     ("cluster|countkeysinslot", keys_in_slot),
     ("cluster|getkeysinslot", keys_in_slot),
-    ("role", view!(Role)),
+    ("role", role),
     ("cluster|info", view!(ClusterInfo)),
     ("cluster|slots", view!(ClusterSlots, Members)),
     ("cluster|shards", view!(ClusterShards, Members)),
@@ -62,6 +62,15 @@ pub(super) const FUNCTIONS: Functions = &[
     ("raft|demote", change),
     ("raft|transfer", change),
 ];
+
+/// `ROLE`. The state of the link to a source is in the Raft core's report.
+fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let (question, purpose) = match engine.catalog.follows() {
+        true => (Question::Report, Purpose::ReplicaRole),
+        false => (Question::Cluster, Purpose::Cluster(ClusterQuery::Role)),
+    };
+    engine.ask_raft(client, request.id, question, purpose)
+}
 
 /// `CLUSTER REPLICAS node-id`
 fn replicas(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {

@@ -5,12 +5,15 @@ use std::collections::HashSet;
 use crate::clock;
 use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
 use crate::eventual::Held;
-use crate::metrics::{self, CommandStats, CpuInfo, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot};
+use crate::metrics::{
+    self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot,
+};
 use crate::node::client::Clients;
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
+use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Answer, Gather, Purpose};
-use crate::node::followed::source_fields;
+use crate::node::followed::{FollowReport, replica_fields, replica_role, source_fields};
 use crate::node::pubsub::{Audience, Listened};
 use crate::node::tracking::Tracked;
 use crate::resp::{Args, Error, Reply, Span, encode};
@@ -152,6 +155,7 @@ impl Engine {
                 Some(Answer::Cluster(view)) => query.answer(view, clock::now_ms()),
                 _ => Reply::Null,
             },
+            Purpose::ReplicaRole => self.role(answers).unwrap_or(Reply::Null),
             Purpose::Sentinel(query) => match answers.first() {
                 Some(Answer::Cluster(view)) => {
                     query.answer(view, self.config.sentinel_master_name())
@@ -170,6 +174,32 @@ impl Engine {
             // What has an end of its own does not come here.
             _ => Reply::Null,
         }
+    }
+
+    /// `ROLE`, from the Raft core's report.
+    fn role(&self, answers: &[Answer]) -> Option<Reply<'static>> {
+        let Some(Answer::Report(report)) = answers.first() else {
+            return None;
+        };
+        let (view, _) = report.raft.as_deref()?;
+        Some(match self.catalog.source() {
+            Some(source) if source.is_followed() && view.is_leader() => {
+                replica_role(source, report.following.as_ref())
+            }
+            _ => ClusterQuery::Role.answer(view, clock::now_ms()),
+        })
+    }
+
+    /// Adds the source to the fields of `INFO replication`, which begin with the role.
+    fn put_source(&self, fields: &mut Fields, is_leader: bool, report: Option<&FollowReport>) {
+        let Some(source) = self.catalog.source() else {
+            return;
+        };
+        let now_ms = clock::now_ms();
+        if is_leader && source.is_followed() {
+            fields.splice(..1, replica_fields(source, report, now_ms));
+        }
+        fields.extend(source_fields(source, report, now_ms));
     }
 
     /// Puts the cores' reports together.
@@ -208,11 +238,8 @@ impl Engine {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
                 put_replicas(&mut snapshot.replication, &report.replicas);
-                if let Some(source) = self.catalog.source() {
-                    let following = report.following.as_ref();
-                    let fields = source_fields(source, following, clock::now_ms());
-                    snapshot.replication.extend(fields);
-                }
+                let following = report.following.as_ref();
+                self.put_source(&mut snapshot.replication, view.is_leader(), following);
                 snapshot.raft = raft_fields(view);
                 snapshot.persistence = persistence.clone();
                 snapshot.memory.limit_counting = view.memory_limit;

@@ -136,6 +136,7 @@ fn greet(engine: &Engine, client: &Client) -> Reply<'static> {
     let text = |text: &'static str| Reply::bulk(text.as_bytes());
     let session_id = client.session.id as i64;
     let role = match engine.stand.standing.authority {
+        _ if engine.catalog.follows() => "replica",
         Authority::Alone | Authority::Leader { .. } => "master",
         Authority::Follower { .. } | Authority::Lost | Authority::Down => "replica",
     };

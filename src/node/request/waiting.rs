@@ -11,8 +11,8 @@ use crate::node::client::{Client, Clients};
 use crate::node::cluster::copies::Awaited;
 use crate::node::core::engine::Engine;
 use crate::node::core::questions::{Answer, Gather, Purpose, Question};
-use crate::resp::{Error, Reply, encode, parse_int};
-use crate::shard::Ending;
+use crate::resp::{Error, Reply, encode, encode_error, parse_int};
+use crate::shard::{DEMOTED, Ending};
 
 use super::dispatch::Flow;
 use super::functions::Request;
@@ -77,6 +77,7 @@ impl Engine {
             on_disk,
             until_ms,
             found: 0,
+            began_on_primary: !self.catalog.follows(),
         };
         client.is_pausing = replicas > 0 && until_ms > 0;
         let question = Question::Copies(awaited, self.round_ms(&awaited));
@@ -142,7 +143,7 @@ impl Engine {
     }
 
     /// Asks once more where too few nodes have a write, the timeout has not come and the connection
-    /// is still there. Answers whether it did.
+    /// is still there; or ends the wait if the cluster has become a replica. Answers whether it did either.
     pub(in crate::node) fn waits_on(
         &mut self,
         gather: &mut Gather,
@@ -158,6 +159,14 @@ impl Engine {
         let is_late = clock::steady_ms() >= awaited.until_ms;
         if enough || is_late || clients.client(gather.client).is_none() {
             return false;
+        }
+        if awaited.began_on_primary
+            && self.catalog.follows()
+            && let Some(client) = clients.client(gather.client)
+        {
+            client.complete(gather.seq, false, &mut |out| encode_error(&DEMOTED, out));
+            client.is_demoted = true;
+            return true;
         }
         let purpose = Purpose::Copies(awaited);
         let number = self.gathers.begin(gather.client, gather.seq, purpose, 1);

@@ -267,7 +267,9 @@ fn replicaof_releases_everybody_and_a_source_serves_later_readers() {
         for waiter in [&mut popper, &mut reader] {
             let reply = waiter.reply().unwrap();
             assert!(reply.is_error("UNBLOCKED force unblock"), "{reply:?}");
+            assert_eq!(waiter.rest().unwrap(), b"");
         }
+        let mut reader = connect(&server);
         eventually("it follows", || {
             let info = control.ask("INFO replication").text();
             field(&info, "quorate_source_phase") == Some("following")

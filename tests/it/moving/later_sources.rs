@@ -84,6 +84,39 @@ fn valkey_9_is_followed_and_its_aof_imported() {
     follow_and_import("valkey-9", VALKEY, tempfile::tempdir().unwrap().path());
 }
 
+/// Valkey refuses the full sync of such a hash to a replica that does not announce a version.
+#[test]
+fn fields_that_expire_come_from_both_and_survive_a_cutover() {
+    for name in ["valkey-9", "redis-8"] {
+        let home = tempfile::tempdir().unwrap();
+        let Some(redis) = Redis::start_pinned(name, home.path(), &[]) else {
+            continue;
+        };
+        let mut theirs = Wire::connect(redis.port());
+        theirs.expect(&[("HSETEX h EXAT 4102444800 FIELDS 3 synced 1 n 1 f 1.5", ":1")]);
+        let server = super::cutover::follower_of(redis.port(), 3, &[]);
+        for line in [
+            "HSET h a 1 b 2 c 3 d 4 e 5",
+            "HEXPIREAT h 4102444801 NX FIELDS 2 a b",
+            "HGETEX h PERSIST FIELDS 1 b",
+            "HGETEX h EXAT 4102444802 FIELDS 1 c",
+            "HEXPIRE h 0 FIELDS 1 d",
+            "HGETEX h PXAT 1 FIELDS 1 e",
+            "HINCRBY h n 1",
+            "HINCRBYFLOAT h f 1",
+            "HSETEX h FXX KEEPTTL FIELDS 1 a 6",
+        ] {
+            assert!(!theirs.run(line).is_error(""), "{line}");
+        }
+        let [there, here] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
+        quorate(&["cutover", &there, &here]).expect_done();
+        for read in ["HMGET h", "HPEXPIRETIME h FIELDS 8"] {
+            let line = format!("{read} synced n f a b c d e");
+            assert_eq!(server.wire().run(&line), theirs.run(&line), "{name}");
+        }
+    }
+}
+
 /// The same for fields in the RDB file at the start of an AOF, of a small and of a large hash.
 #[test]
 fn fields_in_the_base_of_an_aof_outlive_an_expiry_that_was_lifted() {

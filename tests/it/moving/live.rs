@@ -31,7 +31,7 @@ fn phase(ours: &mut Connection) -> String {
     field(&info, "quorate_source_phase").unwrap_or("").into()
 }
 
-fn follow(ours: &mut Connection, port: u16) {
+pub(super) fn follow(ours: &mut Connection, port: u16) {
     let line = format!("REPLICAOF 127.0.0.1 {port}");
     let reply = ours.ask(&line);
     // What is there goes away, so it is asked for twice.
@@ -226,6 +226,9 @@ fn move_over(rounds: usize) {
         written(3 * WRITES);
         await_phase(&cluster, "following");
 
+        eventually("the link is up", || {
+            cluster.info(cluster.leader(), "replication", "quorate_source_link") == "up"
+        });
         let target = cluster.address((round + 1) % 3);
         let cutover = ["cutover", &source, &target, "--hold", "60"];
         let moved = quorate_prepared(&cutover, |command| cluster.beside(0, command));
@@ -258,7 +261,7 @@ fn copies(theirs: &Entrance) -> String {
     field(&info, "sync_full").expect("Redis counts them").into()
 }
 
-fn await_phase(cluster: &Cluster, expected: &str) {
+pub(super) fn await_phase(cluster: &Cluster, expected: &str) {
     cluster.await_some(&format!("{expected} a source"), |cluster| {
         let is = |node| cluster.info(node, "replication", "quorate_source_phase") == expected;
         (0..cluster.count()).all(is).then_some(())

@@ -2,13 +2,16 @@
 
 mod backups;
 mod comparisons;
+mod cutover;
 mod data;
+mod dropped;
 mod files;
 mod hostile;
 mod imports;
 mod later_sources;
 mod live;
 mod replicas;
+mod roles;
 mod round_trip;
 mod scans;
 mod scripted;

@@ -1,6 +1,6 @@
 //! Sources that a test plays itself: what a Redis does rarely, and what one that means harm might do.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::kit::{Connection, PATIENCE, Server, bulk, encode, eventually, field, ok};
@@ -9,7 +9,7 @@ use crate::kit::{Connection, PATIENCE, Server, bulk, encode, eventually, field, 
 const EMPTY: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
 
 /// A source that has accepted who follows it.
-struct Source {
+pub(super) struct Source {
     stream: TcpStream,
     /// What was asked for last: `PSYNC` with what stands behind it.
     asked: Vec<String>,
@@ -17,7 +17,7 @@ struct Source {
 
 impl Source {
     /// Answers the greeting of the next follower.
-    fn accept(listener: &TcpListener) -> Source {
+    pub fn accept(listener: &TcpListener) -> Source {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut reader = BufReader::new(stream.try_clone().unwrap());
@@ -38,12 +38,44 @@ impl Source {
         }
     }
 
-    fn send(&mut self, bytes: &[u8]) {
+    /// Answers `PSYNC` with an RDB file that has these records.
+    pub fn full_sync(&mut self, id: &str, offset: usize, records: &[u8]) {
+        let (magic, end) = EMPTY.split_at(9);
+        let file = [magic, records, end].concat();
+        self.send(format!("+FULLRESYNC {id} {offset}\r\n${}\r\n", file.len()).as_bytes());
+        self.send(&file);
+    }
+
+    /// The highest offset in the unread acknowledgements, at least one of which was sent after this call began.
+    /// Asking for that one would change the offset, so it waits for the periodic one.
+    pub fn highest_acknowledged(&mut self) -> usize {
+        let mut bytes = Vec::new();
+        self.stream.set_nonblocking(true).unwrap();
+        self.stream
+            .read_to_end(&mut bytes)
+            .expect_err("the link stays up");
+        self.stream.set_nonblocking(false).unwrap();
+        let mut reader = BufReader::new(&self.stream);
+        // REPLCONF ACK <offset> has seven lines.
+        for _ in 0..7 {
+            assert!(
+                reader.read_until(b'\n', &mut bytes).unwrap() > 0,
+                "it has hung up"
+            );
+        }
+        let text = String::from_utf8(bytes).unwrap();
+        text.lines()
+            .filter_map(|line| line.parse().ok())
+            .max()
+            .unwrap()
+    }
+
+    pub fn send(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).unwrap();
     }
 
     /// Sends commands. Answers how many bytes they are.
-    fn write(&mut self, lines: &[&str]) -> usize {
+    pub fn write(&mut self, lines: &[&str]) -> usize {
         let mut bytes = Vec::new();
         for line in lines {
             encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
@@ -66,8 +98,7 @@ fn a_source_is_followed_whatever_it_sends() {
     let mut ours = Connection::open(server.port(), PATIENCE).unwrap();
     assert_eq!(ours.ask(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
     let mut source = Source::accept(&listener);
-    source.send(format!("+FULLRESYNC one 100\r\n${}\r\n", EMPTY.len()).as_bytes());
-    source.send(EMPTY);
+    source.full_sync("one", 100, b"");
     let sent = source.write(&[
         "SELECT 0",
         "XADD stream 1-1 a 1",

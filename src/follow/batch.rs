@@ -1,0 +1,73 @@
+//! Commands of the source that are logged together, with the writes that were dropped among them.
+
+use crate::catalog::{Dropped, Reached, Source};
+use crate::command::dropped_writes;
+
+use super::Cluster;
+
+/// The step's own arguments: the number of the following, the position before it and the one after it.
+const HEAD_ARGUMENTS: usize = 3;
+
+pub struct Batch {
+    arguments: Vec<Vec<u8>>,
+    pub bytes: usize,
+    dropped: Dropped,
+}
+
+impl Default for Batch {
+    fn default() -> Batch {
+        Batch {
+            arguments: vec![Vec::new(); HEAD_ARGUMENTS],
+            bytes: 0,
+            dropped: Dropped::default(),
+        }
+    }
+}
+
+impl Batch {
+    pub fn push(&mut self, command: Vec<u8>) {
+        self.bytes += command.len();
+        self.arguments.push(command);
+    }
+
+    /// Counts a write that cannot be logged.
+    pub fn drop_write(&mut self, reason: &str) {
+        // The log position of the batch decides the offset.
+        self.dropped.add(reason, 1, 0);
+    }
+
+    pub fn commands(&self) -> usize {
+        self.arguments.len() - HEAD_ARGUMENTS
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0 && self.dropped.reasons().is_empty()
+    }
+
+    /// Logs the batch, which moves the cluster from one position to the next. Returns all writes that were dropped
+    /// up to there, if that is known.
+    ///
+    /// # Errors
+    /// The batch was not applied, or its outcome is unknown.
+    pub fn commit(
+        mut self,
+        cluster: &impl Cluster,
+        source: &Source,
+        from: &Reached,
+        to: &Reached,
+        is_durable: bool,
+    ) -> Result<Option<Dropped>, String> {
+        self.arguments[0] = source.number.to_string().into_bytes();
+        self.arguments[1] = from.to_string().into_bytes();
+        self.arguments[2] = to.to_string().into_bytes();
+        for (reason, count) in self.dropped.reasons() {
+            self.arguments.push(dropped_writes(reason, *count));
+        }
+        let applied = cluster.step(&self.arguments, is_durable)?;
+        if let Some(first) = applied.first_error {
+            let failed = applied.failed;
+            tracing::warn!("{failed} commands of the source failed, the first: {first}");
+        }
+        Ok(applied.dropped)
+    }
+}

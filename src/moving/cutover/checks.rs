@@ -1,0 +1,178 @@
+//! What has to be true of both servers for a cutover, judged by their `INFO`.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// Bytes of the `PING` that a master sends to its replicas, at most once a second, also while it is paused.
+const PING_BYTES: u64 = 14;
+
+/// The fields of an `INFO` reply.
+pub struct Info(HashMap<String, String>);
+
+impl Info {
+    pub fn parse(text: &str) -> Info {
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        let owned = fields.map(|(name, value)| (name.into(), value.trim().into()));
+        Info(owned.collect())
+    }
+
+    /// Empty where the field is missing.
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// # Errors
+    /// The field is missing.
+    pub fn number(&self, name: &str) -> Result<u64, String> {
+        let number = self.text(name).parse();
+        number.map_err(|_| format!("INFO replication has no {name}"))
+    }
+}
+
+/// Why a cutover is refused.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// A reconnect of the target may resolve it.
+    Transient(String),
+    Permanent(String),
+}
+
+impl Refusal {
+    pub fn message(self) -> String {
+        match self {
+            Refusal::Transient(text) | Refusal::Permanent(text) => text,
+        }
+    }
+}
+
+/// Checks that the source is a master, and that the target follows its current history.
+///
+/// # Errors
+/// The first condition that does not hold.
+pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
+    let permanent = |text: String| Err(Refusal::Permanent(text));
+    let followed = target.text("quorate_source");
+    match target.text("quorate_source_phase") {
+        "following" => {}
+        "" | "left" => {
+            return permanent("the target does not follow a source: run REPLICAOF there".into());
+        }
+        phase => {
+            return permanent(format!(
+                "the target has not finished its full sync from {followed}: its phase is '{phase}'"
+            ));
+        }
+    }
+    if source.text("role") != "master" {
+        let (host, port) = (source.text("master_host"), source.text("master_port"));
+        return permanent(format!(
+            "the source is a replica, and pausing it stops no writes: name its master, {host}:{port}"
+        ));
+    }
+    if !["", "no-failover"].contains(&source.text("master_failover_state")) {
+        return permanent("the source is in a failover".into());
+    }
+    let (ours, theirs) = (
+        target.text("quorate_source_replid"),
+        source.text("master_replid"),
+    );
+    if ours.is_empty() {
+        return permanent("the target does not report a replication id: upgrade it".into());
+    }
+    // The histories have a common beginning, but the same offset may mean different data in each.
+    if ours != theirs && ours == source.text("master_replid2") {
+        return Err(Refusal::Transient(format!(
+            "the source was promoted or restarted, and the target, which follows {followed}, still has its \
+             previous replication id"
+        )));
+    }
+    if ours != theirs {
+        return permanent(format!(
+            "the target follows another server, or the source has restarted: the target has replication id \
+             {ours} from {followed}, the source has {theirs}"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the replication link is up. Only the leader of the target knows its end of it.
+///
+/// # Errors
+/// It is down at either end.
+pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
+    let why = match leader {
+        Some(leader) if leader.text("quorate_source_link") != "up" => {
+            match (
+                leader.text("quorate_source_link"),
+                leader.text("quorate_source_trouble"),
+            ) {
+                ("", _) => "the target has no leader with a quorum",
+                (_, "") => "the target is not connected",
+                (_, trouble) => trouble,
+            }
+        }
+        _ if source.text("connected_slaves") == "0" => "the source has no replica",
+        _ => return Ok(()),
+    };
+    Err(Refusal::Transient(format!(
+        "the replication link is down: {why}"
+    )))
+}
+
+/// The writes that the target has dropped, a line for each reason.
+pub fn dropped_writes(target: &Info) -> Vec<String> {
+    if target.number("quorate_source_left_out").is_err() {
+        return vec!["an unknown number of writes: the target counts them from its first full sync at cluster \
+                     version 2 on, which starts once every node is upgraded"
+            .into()];
+    }
+    let lines = (0..).map_while(|at| {
+        let field = target.text(&format!("quorate_source_left_out_{at}"));
+        let (count, reason) = field.strip_prefix("count=")?.split_once(",reason=")?;
+        Some(format!("{count} x {reason}"))
+    });
+    lines.collect()
+}
+
+/// The addresses of the other masters that own slots, from `CLUSTER NODES`.
+pub fn other_masters(nodes: &str) -> Vec<&str> {
+    let masters = nodes.lines().filter_map(|line| {
+        let words: Vec<&str> = line.split(' ').collect();
+        // Slots follow the eight fixed fields.
+        let [_, address, flags, _, _, _, _, _, _, ..] = words[..] else {
+            return None;
+        };
+        let is_other = !flags.split(',').any(|flag| flag == "myself");
+        address.split('@').next().filter(|_| is_other)
+    });
+    masters.collect()
+}
+
+/// Whether a source whose offset went from `before` to `after` in this time can have sent only pings.
+pub fn is_idle(before: u64, after: u64, elapsed: Duration) -> bool {
+    after.checked_sub(before).is_some_and(|bytes| {
+        bytes.is_multiple_of(PING_BYTES) && bytes / PING_BYTES <= elapsed.as_secs() + 1
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pings_count_as_idle() {
+        let idle = |after, ms| is_idle(100, after, Duration::from_millis(ms));
+        assert!(idle(100, 0) && idle(114, 0) && idle(128, 1000));
+        // A short SET has the length of two pings.
+        assert!(!idle(128, 900) && !idle(127, 9000) && !idle(86, 9000));
+    }
+
+    #[test]
+    fn replicas_and_masters_without_slots_have_no_keys_of_their_own() {
+        let nodes = "a h:1@2 myself,master - 0 0 1 connected 0-99\n\
+                     b h:3@4,name master,fail - 0 0 2 disconnected 100-199 300\n\
+                     c h:5@6 slave a 0 0 1 connected\n\
+                     d h:7@8 master - 0 0 0 connected\n";
+        assert_eq!(other_masters(nodes), ["h:3"]);
+    }
+}
