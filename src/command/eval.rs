@@ -88,10 +88,7 @@ pub(super) fn run(
         keys: &keys,
         args: &rest,
         seed: context.rng.number(),
-        protocol: match context.resp3 {
-            true => Protocol::Resp3,
-            false => Protocol::Resp2,
-        },
+        protocol: protocol(context),
         limits: limits(context.catalog),
     };
     // What holds the script must outlive its calls, which may change the catalog.
@@ -108,13 +105,8 @@ pub(super) fn run(
         };
         let function = source.functions.iter().find(|one| one.name == name);
         let flags = function.map_or(Default::default(), |one| flags_of(one.flags));
-        if is_read_only && !flags.no_writes {
-            return Err(Error::fixed(
-                "ERR Can not execute a script with write flag using *_ro command.",
-            ));
-        }
-        if !flags.no_writes && is_on_replica(context) {
-            return Err(READ_ONLY);
+        if !flags.no_writes {
+            may_declare_writes(context, is_read_only)?;
         }
         let allows_full_memory = flags.allow_oom || flags.no_writes;
         if context.is_memory_full && !allows_full_memory {
@@ -150,8 +142,8 @@ pub(super) fn run(
         }
     };
     let no_writes = is_read_only || has_flag(body, b"no-writes");
-    if !no_writes && body.starts_with(b"#!") && is_on_replica(context) {
-        return Err(READ_ONLY);
+    if !no_writes && body.starts_with(b"#!") {
+        may_declare_writes(context, is_read_only)?;
     }
     let allows_full_memory = no_writes || has_flag(body, b"allow-oom");
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
@@ -161,12 +153,31 @@ pub(super) fn run(
     outcome(lua::run(&sha, body, &input, &mut calls))
 }
 
-/// Whether a script that declares flags, but not `no-writes`, is refused before it runs, as on a Redis replica.
-fn is_on_replica(context: &Context<'_>) -> bool {
-    context.latest_catalog().follows()
+/// Checks a script that declares flags, but not `no-writes`, before it runs.
+///
+/// # Errors
+/// The command is a read-only form, or the cluster is a replica.
+fn may_declare_writes(context: &Context<'_>, is_read_only: bool) -> Result<(), Error> {
+    if is_read_only {
+        return Err(Error::fixed(
+            "ERR Can not execute a script with write flag using *_ro command.",
+        ));
+    }
+    let is_on_replica = context.latest_catalog().follows()
         && context.since(version::SECOND)
         && !context.is_from_source()
-        && !context.catalog.is_eventual(context.db)
+        && !context.catalog.is_eventual(context.db);
+    match is_on_replica {
+        true => Err(READ_ONLY),
+        false => Ok(()),
+    }
+}
+
+fn protocol(context: &Context<'_>) -> Protocol {
+    match context.resp3 {
+        true => Protocol::Resp3,
+        false => Protocol::Resp2,
+    }
 }
 
 fn outcome(reply: Reply<'static>) -> Outcome<'static> {

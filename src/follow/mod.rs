@@ -30,7 +30,7 @@ mod session;
 mod stream;
 mod translate;
 
-pub use translate::{absolute, append, expiry_option};
+pub use translate::{absolute, append};
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -92,7 +92,9 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
 fn greet(remote: &mut Remote) -> Result<(), String> {
     let asked: [&[&str]; 3] = [
         &["PING"],
-        &["REPLCONF", "capa", "eof", "capa", "psync2"],
+        &[
+            "REPLCONF", "capa", "eof", "capa", "psync2", "capa", "quorate",
+        ],
         &["REPLCONF", "version", VALKEY_VERSION],
     ];
     for words in asked {

@@ -100,7 +100,7 @@ pub fn command_at(
 }
 
 /// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Keys and values may be these words too.
-pub fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
+fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
     let is = |at: usize, names: &[&str]| {
         let word = words.get(at).map_or(&[][..], AsRef::as_ref);
         names

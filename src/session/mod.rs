@@ -62,6 +62,8 @@ pub struct Replication {
     pub valkey_rdb_version: Option<u16>,
     /// It has announced a capability that Redis has since 8.0.
     pub is_redis_8: bool,
+    /// It has announced `capa quorate`. The version that it announces is meant for Valkey.
+    pub is_quorate: bool,
 }
 
 /// The `REPLCONF` option that asks which databases are eventual, and so in no snapshot. Redis refuses it, and release

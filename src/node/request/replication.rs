@@ -52,6 +52,7 @@ fn replconf(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
         } else if args.is(at, "capa") {
             asked.takes_mark |= args.is(at + 1, "eof");
             asked.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
+            asked.is_quorate |= args.is(at + 1, "quorate");
         } else if args.is(at, "version") {
             if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
                 asked.valkey_rdb_version = Some(version);
@@ -69,6 +70,9 @@ fn replconf(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 
 /// The server that a connection has identified itself as. Redis announces no version, only capabilities.
 fn announced(said: Replication) -> Option<Receiver> {
+    if said.is_quorate {
+        return Some(Receiver::Lossless);
+    }
     let valkey = said.valkey_rdb_version.map(Receiver::Valkey);
     valkey.or(said.is_redis_8.then_some(Receiver::REDIS_8))
 }

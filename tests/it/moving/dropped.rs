@@ -284,3 +284,24 @@ fn no_size_makes_a_reconnect_loop() {
         "count=1,reason='set' is too large"
     );
 }
+
+/// The version that is announced for Valkey must not make a quorate source leave out what Valkey lacks.
+#[test]
+fn a_quorate_source_sends_what_valkey_cannot_hold() {
+    let source = Server::start(2, &[]);
+    let mut theirs = source.wire();
+    let add = "XADD s IDMP producer one * a 1";
+    let id = theirs.run(add);
+    theirs.expect(&[("HSETEX synced EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let copy = follower_of(source.port(), 1, &[]);
+    theirs.expect(&[("HSETEX streamed EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let mut ours = copy.wire();
+    theirs.expect(&[("SET last 1", "OK")]);
+    eventually("all has arrived", || ours.run("GET last") == bulk("1"));
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    ours.expect(&[("REPLICAOF NO ONE", "OK")]);
+    assert_eq!(ours.run(add), id);
+    for key in ["synced", "streamed"] {
+        ours.expect(&[(&format!("HEXPIRETIME {key} FIELDS 1 f"), "[:4102444800]")]);
+    }
+}
