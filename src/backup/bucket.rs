@@ -1,6 +1,9 @@
 //! A bucket of S3, or of what speaks its protocol. Where it is and who asks stands in the environment, under the
 //! names that AWS' own programs read (`AWS_ACCESS_KEY_ID`, `AWS_REGION`, `AWS_ENDPOINT_URL`, ..); on their
 //! machines, the machine's role does.
+//!
+//! A key is the path as the user wrote it. Release 1286908 percent-encoded characters such as `ü`, `~` and `%` in the
+//! key itself, so listing, reading and removing also try that spelling.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -10,13 +13,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::path::Path as Key;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::path::{Path as Key, PathPart};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayloadMut, RetryConfig};
 use tokio::runtime::{self, Runtime};
 
-use super::S3;
 use super::file::Target;
-use super::https::Connector;
+use super::transport::Transport;
+use super::{Listing, S3};
 
 /// How often a request is tried again that failed for no reason of its own, and how long.
 const RETRIES: usize = 5;
@@ -25,9 +28,13 @@ const RETRIED_WITHIN: Duration = Duration::from_secs(120);
 /// How long nothing may come of a file that is read.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// Bytes of the first parts of a file. A file has 10,000 parts at most, so later ones are larger: 880 GB fit.
-const PART_BYTES: usize = 8 << 20;
-const PARTS_ALIKE: usize = 500;
+/// Bytes of every part but the last: Cloudflare R2 demands equal parts. One part is held in memory, and the length of a
+/// file is not known in advance, so this bounds it at 880 GB.
+const PART_BYTES: usize = 84 << 20;
+const PARTS_MAX: usize = 10_000;
+
+/// A part is collected in blocks of this size, so that a small file takes little memory.
+const BLOCK_BYTES: usize = 1 << 20;
 
 pub struct Bucket {
     name: String,
@@ -56,7 +63,7 @@ impl Bucket {
         let store = AmazonS3Builder::from_env().with_bucket_name(name);
         let store = store
             .with_retry(retry)
-            .with_http_connector(Connector::default());
+            .with_http_connector(Transport::from_env());
         Ok(Arc::new(Bucket {
             name: name.into(),
             store: store.build().map_err(|error| named(&error))?,
@@ -69,29 +76,44 @@ impl Bucket {
     }
 
     /// What lies in a folder itself.
-    pub fn names(&self, folder: &str) -> Result<Vec<String>, String> {
-        let folder = Key::from(folder);
-        let listed = self.store.list_with_delimiter(Some(&folder));
-        let listed = self
-            .runtime
-            .block_on(listed)
-            .map_err(|error| said(&error))?;
-        let names = listed
-            .objects
-            .iter()
-            .filter_map(|one| one.location.filename());
-        Ok(names.map(str::to_string).collect())
+    pub fn list(&self, folder: &str) -> Result<Listing, String> {
+        let mut files = self.list_prefix(&key(folder, ""))?;
+        if let Some(legacy) = legacy_key(folder, "") {
+            // A policy may allow only the prefix as it is written.
+            for (name, bytes) in self.list_prefix(&legacy).unwrap_or_default() {
+                files.entry(name).or_insert(bytes);
+            }
+        }
+        Ok(files)
+    }
+
+    fn list_prefix(&self, prefix: &Key) -> Result<Listing, String> {
+        let listed = self.store.list_with_delimiter(Some(prefix));
+        let listed = self.runtime.block_on(listed);
+        let objects = listed.map_err(|error| said(&error))?.objects;
+        let files = objects.iter();
+        let files = files.filter_map(|one| Some((one.location.filename()?.into(), one.size)));
+        Ok(files.collect())
     }
 
     pub fn remove(&self, folder: &str, name: &str) -> Result<(), String> {
-        let key = key(folder, name);
+        let exists = |key: &Key| self.runtime.block_on(self.store.head(key)).is_ok();
+        let legacy = legacy_key(folder, name).filter(exists);
+        let key = legacy.unwrap_or_else(|| key(folder, name));
         let removed = self.runtime.block_on(self.store.delete(&key));
         removed.map_err(|error| said(&error))
     }
 
     pub fn read(self: Arc<Self>, folder: &str, name: &str) -> Result<Download, String> {
-        let key = key(folder, name);
-        let found = self.runtime.block_on(self.store.get(&key));
+        use object_store::Error::{NotFound, PermissionDenied};
+        let get = |key: &Key| self.runtime.block_on(self.store.get(key));
+        let found = match (get(&key(folder, name)), legacy_key(folder, name)) {
+            // Without the right to list, a missing key is reported as forbidden.
+            (Err(error @ (NotFound { .. } | PermissionDenied { .. })), Some(legacy)) => {
+                get(&legacy).map_err(|_| error)
+            }
+            (found, _) => found,
+        };
         Ok(Download {
             stream: found.map_err(|error| said(&error))?.into_stream(),
             chunk: Bytes::new(),
@@ -104,7 +126,7 @@ impl Bucket {
         let begun = self.runtime.block_on(self.store.put_multipart(&key));
         Ok(Upload {
             upload: begun.map_err(|error| said(&error))?,
-            part: Vec::new(),
+            part: new_part(),
             parts: 0,
             is_whole: false,
             bucket: self.clone(),
@@ -121,8 +143,21 @@ fn broken(error: object_store::Error) -> io::Error {
     io::Error::other(said(&error))
 }
 
+/// The key of a file, or with an empty name the prefix of a folder. Only a segment that the library forbids in a key
+/// (`.`, `..`, control characters) is encoded.
 fn key(folder: &str, name: &str) -> Key {
-    Key::from(format!("{folder}/{name}"))
+    let segments = folder.split('/').chain([name]);
+    let parts = segments.map(|text| PathPart::parse(text).unwrap_or_else(|_| text.into()));
+    parts.collect()
+}
+
+/// The key that release 1286908 used, if it is another.
+fn legacy_key(folder: &str, name: &str) -> Option<Key> {
+    Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != key(folder, name))
+}
+
+fn new_part() -> PutPayloadMut {
+    PutPayloadMut::new().with_block_size(BLOCK_BYTES)
 }
 
 /// A file that is read. Where the connection breaks, the library goes on behind what came.
@@ -152,26 +187,30 @@ impl Read for Download {
 pub struct Upload {
     bucket: Arc<Bucket>,
     upload: Box<dyn MultipartUpload>,
-    part: Vec<u8>,
+    part: PutPayloadMut,
     parts: usize,
     is_whole: bool,
 }
 
 impl Upload {
     fn send(&mut self) -> io::Result<()> {
-        let part = std::mem::take(&mut self.part);
+        if self.parts == PARTS_MAX {
+            let gigabytes = PART_BYTES * PARTS_MAX / 1_000_000_000;
+            let why = format!("a file in a bucket may have {gigabytes} GB at most");
+            return Err(io::Error::other(why));
+        }
+        let part = std::mem::replace(&mut self.part, new_part());
         self.parts += 1;
-        let sent = self.upload.put_part(part.into());
+        let sent = self.upload.put_part(part.freeze());
         self.bucket.runtime.block_on(sent).map_err(broken)
     }
 }
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part_bytes = PART_BYTES * (1 + self.parts / PARTS_ALIKE);
-        let count = bytes.len().min(part_bytes - self.part.len());
+        let count = bytes.len().min(PART_BYTES - self.part.content_length());
         self.part.extend_from_slice(&bytes[..count]);
-        if self.part.len() == part_bytes {
+        if self.part.content_length() == PART_BYTES {
             self.send()?;
         }
         Ok(count)

@@ -1,12 +1,13 @@
 //! Backups, and where they lie: RDB files in a folder, or in a bucket of S3-compatible storage.
 //!
 //! ```text
-//! mod.rs     a place, and which backups are there
-//! copy.rs    a file on its way there from a server
-//! file.rs    one file, here or in a bucket
-//! output.rs  where an export goes: also pipes, and compression
-//! bucket.rs  a bucket
-//! https.rs   the way to one
+//! mod.rs        a place, and which backups are there
+//! copy.rs       a file on its way there from a server
+//! metadata.rs   users and settings in a backup
+//! file.rs       one file, here or in a bucket
+//! output.rs     where an export goes: also pipes, and compression
+//! bucket.rs     a bucket
+//! transport.rs  HTTP requests to one
 //! ```
 //!
 //! Invariants
@@ -19,9 +20,11 @@
 mod bucket;
 mod copy;
 mod file;
-mod https;
+mod metadata;
 mod output;
+mod transport;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -32,6 +35,7 @@ use file::{LocalFile, PARTIAL};
 
 pub use copy::{Copied, copy};
 pub use file::{Access, Target};
+pub use metadata::Metadata;
 pub use output::Output;
 
 /// What the name of a bucket begins with.
@@ -39,6 +43,16 @@ const S3: &str = "s3://";
 
 const BEGIN: &str = "quorate-";
 const END: &str = ".rdb";
+
+/// The files of a folder, with their bytes.
+type Listing = BTreeMap<String, u64>;
+
+/// A backup that is there.
+pub struct Stored {
+    /// When it began, Unix time in seconds.
+    pub begun_s: u64,
+    pub bytes: u64,
+}
 
 /// A folder, or what lies in a bucket under one name.
 pub enum Place {
@@ -115,23 +129,36 @@ impl Place {
     /// # Errors
     /// The place cannot be looked at.
     pub fn backups(&self) -> Result<Vec<String>, String> {
-        let mut names = self.names()?;
-        names.retain(|name| name.starts_with(BEGIN) && name.ends_with(END));
-        names.sort();
-        Ok(names)
+        let names = self.list()?.into_keys();
+        let names = names.filter(|name| name.starts_with(BEGIN) && name.ends_with(END));
+        Ok(names.collect())
     }
 
-    fn names(&self) -> Result<Vec<String>, String> {
+    /// The newest backup whose name is a date.
+    ///
+    /// # Errors
+    /// The place cannot be looked at.
+    pub fn newest(&self) -> Result<Option<Stored>, String> {
+        Ok(self.list()?.into_iter().rev().find_map(|(name, bytes)| {
+            let begun_s = parse_date(name.strip_prefix(BEGIN)?.strip_suffix(END)?)?;
+            Some(Stored { begun_s, bytes })
+        }))
+    }
+
+    fn list(&self) -> Result<Listing, String> {
         let folder = match self {
             Place::Folder(folder) => folder,
-            Place::Bucket(bucket, folder) => return bucket.names(folder),
+            Place::Bucket(bucket, folder) => return bucket.list(folder),
         };
         let items = match fs::read_dir(folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
             items => items.map_err(|error| format!("{}: {error}", folder.display()))?,
         };
-        let names = items.flatten().map(|item| item.file_name().into_string());
-        Ok(names.flatten().collect())
+        let files = items.flatten().filter_map(|item| {
+            let bytes = item.metadata().map_or(0, |found| found.len());
+            Some((item.file_name().into_string().ok()?, bytes))
+        });
+        Ok(files.collect())
     }
 
     /// Starts a file. It replaces one of that name once it is finished.
@@ -171,8 +198,8 @@ impl Place {
                 .filter(|name| name.starts_with(BEGIN));
             whole.is_some_and(|whole| kept.first().is_some_and(|oldest| whole < &oldest[..]))
         };
-        let names = self.names()?;
-        let left_over = names.iter().filter(is_left_over);
+        let files = self.list()?;
+        let left_over = files.keys().filter(is_left_over);
         gone.iter()
             .chain(left_over)
             .try_for_each(|name| match self {
@@ -204,6 +231,22 @@ fn date(seconds: u64) -> String {
     )
 }
 
+/// The inverse of [`date`].
+fn parse_date(text: &str) -> Option<u64> {
+    /// The start of the year 10000.
+    const END_S: u64 = 253_402_300_800;
+    // Dates sort as times do, so a binary search needs no second calendar.
+    let (mut low, mut high) = (0, END_S);
+    while low < high {
+        let middle = u64::midpoint(low, high);
+        match date(middle).as_str() < text {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    (date(low) == text).then_some(low)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,6 +257,12 @@ mod tests {
         assert_eq!(date(951_782_400), "20000229T000000Z");
         assert_eq!(date(1_798_129_542), "20261224T162542Z");
         assert_eq!(date(1_767_225_599), "20251231T235959Z");
+        for seconds in [0, 951_782_400, 1_767_225_599] {
+            assert_eq!(parse_date(&date(seconds)), Some(seconds));
+        }
+        for text in ["", "20200101-000000", "20230229T000000Z", "zz"] {
+            assert_eq!(parse_date(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -21,6 +21,9 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// How long a node waits that does not lead, at most, before it makes what the leader may be making.
 const LATE_MAX_S: u64 = 3600;
 
+/// How often a node that waits for another's backup looks whether it is there, in seconds.
+const POLL_S: u64 = 60;
+
 /// The core that has the log answers with the data.
 pub(super) type Asked = Sender<Result<Feed, String>>;
 
@@ -38,6 +41,13 @@ struct State {
     asked: Option<Asked>,
     info: BackupInfo,
     has_ended: bool,
+}
+
+/// The last period whose backup was left to another node, and when this node makes it after all. Unix seconds.
+#[derive(Default)]
+struct Deferred {
+    period_s: u64,
+    until_s: u64,
 }
 
 impl Backups {
@@ -90,10 +100,9 @@ impl Backups {
 
     fn run(&self) {
         let (mut known, mut pause) = (None, Duration::ZERO);
-        // The last period that another node was left to look after first.
-        let mut left_to_others = 0;
+        let mut deferred = Deferred::default();
         while let Some(plan) = self.await_time(known.as_ref(), pause) {
-            let stepped = self.step(&plan, &mut left_to_others);
+            let stepped = self.step(&plan, &mut deferred);
             let mut state = self.lock();
             state.info.is_running = false;
             pause = match stepped {
@@ -128,22 +137,30 @@ impl Backups {
     }
 
     /// Makes a backup if one is due. Answers after how long to look again.
-    fn step(&self, plan: &BackupPlan, left_to_others: &mut u64) -> Result<Duration, String> {
+    fn step(&self, plan: &BackupPlan, deferred: &mut Deferred) -> Result<Duration, String> {
         let place = Place::at(&plan.place)?;
         let now_s = clock::now_ms() / 1000;
         let begun_s = now_s - now_s % plan.every_s;
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
-        if place.backups()?.last() >= Some(&backup::name(begun_s)) {
-            self.lock().info.trouble = None;
-            return Ok(next);
+        if let Some(newest) = place.newest()? {
+            // It may be from before a restart, or another node's.
+            let info = &mut self.lock().info;
+            if newest.begun_s * 1000 > info.last_ms {
+                (info.last_ms, info.last_bytes) = (newest.begun_s * 1000, newest.bytes);
+            }
+            if newest.begun_s >= begun_s {
+                info.trouble = None;
+                return Ok(next);
+            }
         }
-        if !self.lock().leads && *left_to_others != begun_s {
-            *left_to_others = begun_s;
+        if deferred.period_s != begun_s {
             let late_s = (plan.every_s / 4).min(LATE_MAX_S);
             // Not all others at once.
-            return Ok(Duration::from_secs(
-                late_s / 2 + rand::random::<u64>() % (late_s / 2 + 1),
-            ));
+            let wait_s = late_s / 2 + rand::random::<u64>() % (late_s / 2 + 1);
+            (deferred.period_s, deferred.until_s) = (begun_s, now_s + wait_s);
+        }
+        if !self.lock().leads && now_s < deferred.until_s {
+            return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
         let name = backup::name(now_s);
         let copied = self.copy(&place, &name)?;

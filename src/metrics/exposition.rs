@@ -121,6 +121,7 @@ pub fn exposition(snapshot: &Snapshot) -> String {
     }
     instance(&mut page, snapshot);
     source(&mut page, &snapshot.replication);
+    backups(&mut page, snapshot);
     by_command(&mut page, snapshot);
     by_database(&mut page, snapshot);
     durations(&mut page, snapshot);
@@ -221,6 +222,27 @@ fn source(page: &mut Page, replication: &Fields) {
             help,
             number(replication, "quorate_source_lag_bytes"),
         );
+    }
+}
+
+/// Only with `backup-dir`. Without any backup the timestamp is 0 and the age counts from then, so an alert fires.
+fn backups(page: &mut Page, snapshot: &Snapshot) {
+    let Some(backup) = &snapshot.persistence.backup else {
+        return;
+    };
+    let age_ms = (snapshot.server.now_us / 1000).saturating_sub(backup.last_ms);
+    #[rustfmt::skip]
+    let gauges = [
+        ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir; 0: none.", backup.last_ms / 1000),
+        ("last_age_seconds", "Seconds since that time.", age_ms / 1000),
+        ("last_size_bytes", "Bytes of that backup.", backup.last_bytes),
+        ("last_status", "0 while this node fails to make or to list backups, else 1.", backup.trouble.is_none().into()),
+        ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
+    ];
+    for (name, help, value) in gauges {
+        let name = format!("quorate_backup_{name}");
+        page.family(&name, GAUGE, help);
+        page.value(&name, &[], value);
     }
 }
 

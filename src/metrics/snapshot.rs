@@ -158,7 +158,7 @@ pub struct PersistenceInfo {
 pub struct BackupInfo {
     /// One is being written.
     pub is_running: bool,
-    /// When this node's last one was whole, Unix ms; 0: none since it started.
+    /// When the newest one in `backup-dir` was made, by any node, Unix ms; 0: none is known.
     pub last_ms: u64,
     pub last_bytes: u64,
     /// What is in the way of the next one, or of removing older ones.

@@ -25,6 +25,7 @@
 //!
 //! Not done here: what is done with keys and values (`command/`, `moving/`).
 
+mod annotate;
 mod convert;
 pub mod file;
 #[cfg(test)]
@@ -44,6 +45,7 @@ mod writer;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+pub use annotate::{AUX_VERSION, Annotator};
 pub use convert::Converter;
 pub use file::{Entry, FileReader, Item, LeftOut};
 pub use kinds::Dialect;

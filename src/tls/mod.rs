@@ -29,6 +29,6 @@ mod tests;
 pub use files::{authorities, certificates, private_key};
 pub use handshake::Handshake;
 pub use handshakes::Handshakes;
-pub use outgoing::{Shown, client};
+pub use outgoing::{Shown, client, client_without_authorities};
 pub use session::Session;
 pub use settings::Settings;

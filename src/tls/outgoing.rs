@@ -3,13 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::ClientConfig;
 use rustls::crypto::ring::default_provider;
+use rustls::{ClientConfig, RootCertStore};
 
 use super::files::{at, authorities, certificates, private_key};
-
-/// Where Debian and others have the authorities that everybody trusts.
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A certificate that is shown, with its key and the key's password.
 pub struct Shown<'p> {
@@ -28,11 +25,38 @@ pub fn client(
     folder: Option<&Path>,
     shown: Option<Shown<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let file = match (file, folder) {
-        (None, None) => Some(Path::new(SYSTEM_AUTHORITIES)),
-        _ => file,
+    let authorities = match (file, folder) {
+        (None, None) => system_authorities()?,
+        _ => authorities(file, folder)?,
     };
-    let authorities = authorities(file, folder)?;
+    configure(authorities, shown)
+}
+
+/// A configuration that trusts no server, for a client that makes only plain connections.
+///
+/// # Errors
+/// As [`client`].
+pub fn client_without_authorities() -> Result<Arc<ClientConfig>, String> {
+    configure(RootCertStore::empty(), None)
+}
+
+/// The system's certificate store, or what `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+fn system_authorities() -> Result<RootCertStore, String> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(found.certs);
+    if store.is_empty() {
+        let why = found.errors.first().map(|error| format!(": {error}"));
+        let why = why.unwrap_or_default();
+        return Err(format!("the system's certificate store is empty{why}"));
+    }
+    Ok(store)
+}
+
+fn configure(
+    authorities: RootCertStore,
+    shown: Option<Shown<'_>>,
+) -> Result<Arc<ClientConfig>, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;

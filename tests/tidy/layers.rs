@@ -79,6 +79,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("fjall", &["src/database.rs", "src/log/", "src/checkpoint/"]),
     ("io_uring", &["src/rt/"]),
     ("object_store", &["src/backup/"]),
+    ("reqwest", &["src/backup/"]),
     ("snow", &["src/raft/network/"]),
 ];
 

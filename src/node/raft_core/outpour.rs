@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use crate::backup::Metadata;
 use crate::catalog::{Catalog, Phase};
 use crate::checkpoint::{Store, Walk};
 use crate::clock;
+use crate::command::users;
 use crate::compat::REDIS_VERSION;
 use crate::error::Fatal;
 use crate::limits::RDB_PART_BYTES;
@@ -25,7 +27,7 @@ pub enum Destination {
         mark: Vec<u8>,
         knows_offsets: bool,
     },
-    /// This node's backup thread.
+    /// This node's backup thread. It alone gets users and settings.
     Backup,
 }
 
@@ -180,6 +182,11 @@ impl Snapshot {
         for (_, library) in catalog.libraries() {
             writer.library(library.code);
         }
+        if matches!(self.destination, Destination::Backup) {
+            for (name, value) in metadata(catalog).fields() {
+                writer.aux(name, &value);
+            }
+        }
         let eventual = (0..u16::BITS as usize).filter(|db| catalog.is_eventual(*db));
         let eventual: Vec<usize> = eventual.collect();
         if !eventual.is_empty() {
@@ -187,6 +194,16 @@ impl Snapshot {
             tracing::warn!("left out for {name}: the keys of eventual databases {eventual:?}");
         }
         Ok(())
+    }
+}
+
+fn metadata(catalog: &Catalog) -> Metadata {
+    let (users, settings) = (users(catalog).iter(), catalog.settings());
+    let users = users.map(|user| (user.name().to_vec(), user.rules()));
+    let settings = settings.map(|(name, value)| (name.into(), value.into()));
+    Metadata {
+        users: users.collect(),
+        settings: settings.collect(),
     }
 }
 

@@ -62,6 +62,8 @@ fn trouble_with_backups_is_told() {
         let trouble = field(&info, "backup_trouble").unwrap_or_default();
         field(&info, "backup_last_status") == Some("err") && trouble.contains("file/backups")
     });
+    let page = ours.ask("INFO prometheus").text();
+    assert!(page.contains("\nquorate_backup_last_status 0\n"), "{page}");
 }
 
 /// A server that speaks S3, and forgets all when it ends.

@@ -1,6 +1,7 @@
 //! Data that moves between `redis-server` and here: as files, and live.
 
 mod backups;
+mod buckets;
 mod comparisons;
 mod cutover;
 mod data;
@@ -11,8 +12,10 @@ mod imports;
 mod later_sources;
 mod live;
 mod replicas;
+mod restores;
 mod roles;
 mod round_trip;
+mod s3_mock;
 mod scans;
 mod scripted;
 mod targets;

@@ -1,0 +1,90 @@
+//! Adds auxiliary fields to an RDB file as it is written.
+
+use std::io::{self, Write};
+
+use crc::{Digest, Table};
+
+use super::CHECKSUM;
+use super::writer::put_aux;
+
+const HEADER_BYTES: usize = 9;
+const CHECKSUM_BYTES: usize = 8;
+
+/// The first RDB version with auxiliary fields.
+pub const AUX_VERSION: u16 = 7;
+
+/// Takes a file of [`AUX_VERSION`] or later, inserts fields after its header, and replaces its checksum.
+pub struct Annotator<W> {
+    out: W,
+    /// The encoded fields, until they are written.
+    fields: Option<Vec<u8>>,
+    /// Bytes that are held back: an incomplete header, or what may be the old checksum.
+    held: Vec<u8>,
+    digest: Digest<'static, u64, Table<16>>,
+}
+
+impl<W: Write> Annotator<W> {
+    pub fn new(out: W, fields: &[(&[u8], Vec<u8>)]) -> Annotator<W> {
+        static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
+        let mut encoded = Vec::new();
+        for (name, value) in fields {
+            put_aux(name, value, &mut encoded);
+        }
+        Annotator {
+            out,
+            fields: Some(encoded),
+            held: Vec::new(),
+            digest: SUM.digest(),
+        }
+    }
+
+    /// Writes the new checksum, once the whole file was written. Returns the output.
+    ///
+    /// # Errors
+    /// The output's.
+    pub fn end(&mut self) -> io::Result<&mut W> {
+        let checksum = self.digest.clone().finalize();
+        self.out.write_all(&checksum.to_le_bytes())?;
+        Ok(&mut self.out)
+    }
+}
+
+impl<W: Write> Write for Annotator<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.held.extend_from_slice(bytes);
+        if let Some(fields) = self.fields.take_if(|_| self.held.len() >= HEADER_BYTES) {
+            self.held.splice(HEADER_BYTES..HEADER_BYTES, fields);
+        }
+        if self.fields.is_none() {
+            let ready = self.held.len().saturating_sub(CHECKSUM_BYTES);
+            self.digest.update(&self.held[..ready]);
+            self.out.write_all(&self.held[..ready])?;
+            self.held.drain(..ready);
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{FileWriter, Form};
+    use super::*;
+
+    #[test]
+    fn fields_are_inserted_however_the_file_is_split() {
+        let file = |about: &[(&str, &str)]| FileWriter::new(Form::Plain, false, about).finish();
+        let input = file(&[("old", "1")]);
+        for step in 1..=input.len() {
+            let mut annotator = Annotator::new(Vec::new(), &[(b"new", b"text".to_vec())]);
+            for chunk in input.chunks(step) {
+                annotator.write_all(chunk).unwrap();
+            }
+            let expected = file(&[("new", "text"), ("old", "1")]);
+            assert_eq!(*annotator.end().unwrap(), expected, "{step}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! One S3 bucket in memory, on loopback. The same port speaks HTTP and HTTPS, and acts as a proxy for itself.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use percent_encoding::percent_decode_str;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::kit::Certificates;
+
+#[derive(Default)]
+pub struct State {
+    pub objects: BTreeMap<String, Vec<u8>>,
+    /// The parts of the last upload.
+    pub parts: Vec<Vec<u8>>,
+    /// Requests that came as to a proxy.
+    pub proxied: usize,
+}
+
+pub struct Bucket {
+    pub port: u16,
+    pub certificates: Certificates,
+    state: Arc<Mutex<State>>,
+}
+
+impl Bucket {
+    pub fn start() -> Bucket {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let bucket = Bucket {
+            port: listener.local_addr().unwrap().port(),
+            certificates: Certificates::new(),
+            state: Arc::default(),
+        };
+        let (state, tls) = (bucket.state.clone(), server_config(&bucket.certificates));
+        std::thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                // A client that distrusts the certificate breaks off.
+                let _ = accept(&socket, &tls, &state);
+            }
+        });
+        bucket
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+}
+
+fn server_config(certificates: &Certificates) -> Arc<ServerConfig> {
+    let certificate = CertificateDer::from_pem_file(certificates.path("server.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(certificates.path("server.key")).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ServerConfig::builder_with_provider(provider);
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let builder = builder.with_no_client_auth();
+    Arc::new(builder.with_single_cert(vec![certificate], key).unwrap())
+}
+
+fn accept(socket: &TcpStream, tls: &Arc<ServerConfig>, state: &Mutex<State>) -> io::Result<()> {
+    const TLS_HANDSHAKE: u8 = 0x16;
+    let mut first = [0];
+    socket.peek(&mut first)?;
+    let is_tunnel = match first {
+        [TLS_HANDSHAKE] => {
+            let session = ServerConnection::new(tls.clone()).map_err(io::Error::other)?;
+            serve(StreamOwned::new(session, socket), state)?
+        }
+        _ => serve(socket, state)?,
+    };
+    match is_tunnel {
+        true => accept(socket, tls, state),
+        false => Ok(()),
+    }
+}
+
+/// Answers one request. Returns whether it was a `CONNECT`.
+fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<bool> {
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
+    while stream.read_line(&mut head)? > 2 {}
+    let [method, target, ..] = head.split(' ').collect::<Vec<_>>()[..] else {
+        return Ok(false);
+    };
+    let mut lines = head.lines();
+    let length = lines.find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    stream.read_exact(&mut body)?;
+    let (stream, mut state) = (stream.get_mut(), state.lock().unwrap());
+    state.proxied += usize::from(!target.starts_with('/'));
+    if method == "CONNECT" {
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        return Ok(true);
+    }
+    let (_, resource) = target.split_once("/bucket").expect("the bucket's name");
+    let reply = state.reply(method, resource, body);
+    let status = reply.as_ref().map_or("404 Not Found", |_| "200 OK");
+    let reply = reply.unwrap_or_default();
+    let headers =
+        "ETag: \"1\"\r\nLast-Modified: Wed, 01 Jan 2020 00:00:00 GMT\r\nConnection: close";
+    let length = reply.len();
+    let head = format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n");
+    stream.write_all(head.as_bytes())?;
+    if method != "HEAD" {
+        stream.write_all(&reply)?;
+    }
+    stream.flush().map(|()| false)
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8().unwrap().into()
+}
+
+impl State {
+    /// The body of the response. `None`: there is no such key.
+    fn reply(&mut self, method: &str, resource: &str, body: Vec<u8>) -> Option<Vec<u8>> {
+        let (path, query) = resource.split_once('?').unwrap_or((resource, ""));
+        let key = decode(path.trim_start_matches('/'));
+        let xml = match method {
+            "GET" if key.is_empty() => {
+                let mut pairs = query.split('&');
+                let prefix = pairs.find_map(|pair| pair.strip_prefix("prefix="));
+                self.list(&decode(&prefix.unwrap_or_default().replace('+', " ")))
+            }
+            "GET" | "HEAD" => return self.objects.get(&key).cloned(),
+            "POST" if query.starts_with("uploads") => {
+                self.parts.clear();
+                "<Result><UploadId>1</UploadId></Result>".into()
+            }
+            "PUT" => {
+                self.parts.push(body);
+                String::new()
+            }
+            "POST" if query.starts_with("delete") => {
+                let body = String::from_utf8(body).unwrap();
+                let key = body.split_once("<Key>")?.1.split_once("</Key>")?.0;
+                self.objects.remove(key);
+                format!("<DeleteResult><Deleted><Key>{key}</Key></Deleted></DeleteResult>")
+            }
+            "POST" => {
+                self.objects.insert(key, self.parts.concat());
+                "<Result><ETag>1</ETag></Result>".into()
+            }
+            _ => String::new(),
+        };
+        Some(xml.into_bytes())
+    }
+
+    fn list(&self, prefix: &str) -> String {
+        let found = self.objects.iter().filter(|one| one.0.starts_with(prefix));
+        let contents = found.map(|(key, bytes)| {
+            let time = "<LastModified>2020-01-01T00:00:00Z</LastModified>";
+            let size = bytes.len();
+            format!("<Contents><Key>{key}</Key><Size>{size}</Size>{time}</Contents>")
+        });
+        format!("<Result>{}</Result>", contents.collect::<String>())
+    }
+}
