@@ -20,7 +20,7 @@
 //!
 //! Not done here: `PUBLISH`, which changes nothing.
 
-use crate::keyspace::{Change, EntryRef, Event};
+use crate::keyspace::{Change, EntryRef, Event, Passed};
 use crate::limits::EXPIRY_MS_MAX;
 use crate::rdb::{FUNCTIONS_VERSION, Form, Receiver, seal, unseal};
 use crate::resp::{Args, Reply, parse_int};
@@ -89,7 +89,7 @@ enum Way {
     Released,
     Nacked,
     /// It changes nothing that Redis 7.0 has.
-    Untold,
+    Lossless,
     Whole,
     /// Of `__expire`: which fields of hashes were due.
     Due,
@@ -110,7 +110,7 @@ impl Way {
             "xautoclaim" | "xclaim" | "xreadgroup" => Way::Given,
             "xackdel" | "xdelex" => Way::Released,
             "xnack" => Way::Nacked,
-            "xcfgset" | "xidmprecord" => Way::Untold,
+            "xcfgset" | "xidmprecord" => Way::Lossless,
             "__expire" => Way::Due,
             _ if spec.group == Group::Hash => Way::Fields,
             name if SAME.binary_search(&name).is_ok() => Way::Same,
@@ -214,9 +214,8 @@ impl Passing {
             Way::Taken => self.tell_taken(spec, args, &mut |words| put(db, words)),
             Way::Fields => tell_fields(spec, context, args, &mut |words| put(db, words)),
             Way::Added => {
-                let fields = args.iter_from(streams::fields_at(args));
-                let entry = words(&[b"XADD", key], &self.said);
-                put(db, &entry.into_iter().chain(fields).collect::<Vec<_>>());
+                let id = self.said.first().map_or(&[][..], Vec::as_slice);
+                streams::tell_added(args, id, &mut |words| put(db, words));
                 let is_trimmed = |change: &Change| change.event == Event::Besides("xtrim");
                 if let Some(stream) = stream().filter(|_| changes.iter().any(is_trimmed)) {
                     let added = self.said.first().map(Vec::as_slice);
@@ -236,7 +235,7 @@ impl Passing {
                     tell_keys(context, changes, put);
                 }
             }
-            Way::Untold => {}
+            Way::Lossless => put(db, &words(&[Passed::LOSSLESS], &as_it_is(spec, args))),
             Way::Released => {
                 if let Some(stream) = stream() {
                     streams::tell_released(spec, stream, args, &mut |words| put(db, words));

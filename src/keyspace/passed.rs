@@ -23,6 +23,10 @@ struct Place {
 }
 
 impl Passed {
+    /// The first word of a command that only a quorate replica gets, without this word. It carries stream state that
+    /// Redis 7.0 has no command for. Such an `XADD` replaces the plain one that follows it.
+    pub const LOSSLESS: &'static [u8] = b"__LOSSLESS";
+
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::command::resolve;
-use crate::keyspace::EntryRef;
+use crate::keyspace::{EntryRef, Passed};
 use crate::resp::{Args, Decoded, Decoder};
 use crate::value::{StreamId, ValueRef};
 
@@ -34,6 +34,9 @@ impl Replica {
             let mut decoder = Decoder::default();
             assert_eq!(decoder.decode(bytes), Ok(Decoded::Request(bytes.len())));
             let args = Args::new(bytes, decoder.spans());
+            if args.get(0) == Passed::LOSSLESS {
+                continue;
+            }
             told.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
             let spec = resolve(args).expect("a command of the table");
             let since: Vec<u32> = spec

@@ -66,7 +66,11 @@ impl Replica {
         for (db, bytes) in scene.passed.mutation_at(0) {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
-            let reply = self.run(db, Args::new(bytes, decoder.spans()));
+            let args = Args::new(bytes, decoder.spans());
+            if args.get(0) == crate::keyspace::Passed::LOSSLESS {
+                continue;
+            }
+            let reply = self.run(db, args);
             if reply.starts_with(b"-") {
                 return Err(format!(
                     "{}: {}",

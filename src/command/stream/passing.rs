@@ -1,12 +1,13 @@
 //! What replicas of Redis are told of streams: where a command has an entry's fields, and who has which entries behind
 //! a command that gave some to a consumer or took them away.
 //!
-//! Only commands of Redis 7.0 are sent. So a replica learns nothing of idempotent producers, and there a released entry
-//! belongs to the consumer with the empty name, delivered at time 0: as idle as it is here.
+//! Only commands of Redis 7.0 are sent to Redis and Valkey. So they learn nothing of idempotent producers, and there a
+//! released entry belongs to the consumer with the empty name, delivered at time 0: as idle as it is here. A quorate
+//! replica gets that state too, by commands marked [`Passed::LOSSLESS`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
-use crate::keyspace::{EntryRef, Event};
+use crate::keyspace::{EntryRef, Event, Passed};
 use crate::resp::{Args, Reply, parse_int};
 use crate::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, TrimTo};
 
@@ -20,10 +21,22 @@ pub type Given = Vec<(Vec<u8>, Vec<StreamId>)>;
 /// Takes a command.
 type Put<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
-/// Where the fields of an `XADD` begin, which has run.
-pub fn fields_at(args: Args<'_>) -> usize {
+/// Tells of the entry that an `XADD` has added with this id.
+pub fn tell_added(args: Args<'_>, id: &[u8], put: &mut Put<'_>) {
     let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
-    options.map_or(args.len(), |options| options.fields_at)
+    let (fields_at, message) = options.map_or((args.len(), None), |options| {
+        (options.fields_at, options.message)
+    });
+    let mut tell = |first: &[&[u8]]| {
+        let words = first.iter().copied().chain(args.iter_from(fields_at));
+        put(&words.collect::<Vec<_>>());
+    };
+    let key = args.get(1);
+    if let Some(message) = message {
+        let (producer, iid) = (message.producer, message.iid(args, fields_at));
+        tell(&[Passed::LOSSLESS, b"XADD", key, b"IDMP", producer, &iid, id]);
+    }
+    tell(&[b"XADD", key, id]);
 }
 
 /// What a trim with `DELREF` or `ACKED` may do that the stream's new length does not tell.
@@ -96,7 +109,14 @@ pub fn tell_nacked(stream: &Stream, args: Args<'_>, put: &mut Put<'_>) -> bool {
     ids.retain(|id| group.pending_at(*id).is_some());
     let are_there = ids.iter().all(|id| stream.contains(*id));
     if are_there {
-        tell_pending(key, name, group, ids.into_iter(), put);
+        tell_pending(key, name, group, ids.iter().copied(), put);
+        let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::text));
+        let release = [Passed::LOSSLESS, b"XNACK", key, name, b"FAIL", b"IDS"];
+        let release = [&release[..], &[count.as_bytes()]].concat();
+        put_ids(&release, &ids.collect::<Vec<_>>(), put);
+        if group.consumer(b"").is_none() {
+            put(&[Passed::LOSSLESS, b"XGROUP", b"DELCONSUMER", key, name, b""]);
+        }
     }
     are_there
 }

@@ -188,7 +188,7 @@ fn a_new_stream_takes_its_window_from_the_settings() {
 fn a_duplicate_is_no_event_and_is_not_propagated() {
     let mut scene = Scene::new();
     run(&mut scene, "XADD s IDMP p i * a 1");
-    let (_, sent) = scene.passed.mutation_at(0).next().unwrap();
+    let (_, sent) = scene.passed.mutation_at(0).last().unwrap();
     assert!(!String::from_utf8_lossy(sent).contains("IDMP"));
     run(&mut scene, "XADD s IDMP p i * a 1");
     assert!(scene.changes.is_empty() && scene.passed.mutation_at(0).next().is_none());

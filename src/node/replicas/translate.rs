@@ -1,10 +1,11 @@
 //! Rewrites the command stream for one kind of replica.
 //!
-//! The shards write lossless commands. Only two depend on the receiver: `RESTORE`, whose payload must be of a type that
-//! it reads, and `HPEXPIREAT`. The rest is known to Redis 7.0.
+//! The shards write lossless commands. Three depend on the receiver: `RESTORE`, whose payload must be of a type that
+//! it reads, `HPEXPIREAT`, and those marked [`Passed::LOSSLESS`]. The rest is known to Redis 7.0.
 
 use memchr::memmem;
 
+use crate::keyspace::Passed;
 use crate::rdb::{Dialect, Form, Loss, Receiver, read_value, seal, version_of, write_value};
 use crate::resp::{parse_int, reply_line};
 use crate::value::EncodingLimits;
@@ -25,11 +26,14 @@ pub(super) fn translate(
 ) -> Option<Vec<u8>> {
     let drops_expiry = !receiver.holds_field_expiry();
     let contains = |start| memmem::find(commands, start).is_some();
-    if !(contains(RESTORE) || (drops_expiry && contains(FIELD_EXPIRY))) {
+    if !(contains(RESTORE)
+        || contains(Passed::LOSSLESS)
+        || (drops_expiry && contains(FIELD_EXPIRY)))
+    {
         return None;
     }
     let (mut out, mut copied, mut at) = (Vec::new(), 0, 0);
-    let mut words = Vec::new();
+    let (mut words, mut skips_add) = (Vec::new(), false);
     while let Some(length) = split(&commands[at..], &mut words) {
         let replacement = match words[..] {
             [b"RESTORE", key, time, payload, _, _] => restore(key, time, payload, receiver, lose),
@@ -37,6 +41,22 @@ pub(super) fn translate(
                 lose(Loss::FieldExpiry, key);
                 Some(Vec::new())
             }
+            [Passed::LOSSLESS, name, ..] if receiver == Receiver::Lossless => {
+                skips_add = name == b"XADD";
+                let mut command = Vec::new();
+                put(&words[1..], &mut command);
+                Some(command)
+            }
+            [Passed::LOSSLESS, name, key, ..] => {
+                match name {
+                    b"XNACK" => lose(Loss::ReleasedEntries, key),
+                    // It only tidies up after `XNACK`.
+                    b"XGROUP" => {}
+                    _ => lose(Loss::Idempotency, key),
+                }
+                Some(Vec::new())
+            }
+            [b"XADD", ..] if std::mem::take(&mut skips_add) => Some(Vec::new()),
             _ => None,
         };
         if let Some(replacement) = replacement {

@@ -5,16 +5,18 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::kit::{
-    Cluster, Connection, PATIENCE, Redis, Server, Value, bulk, eventually, field, ok, program,
-    shown,
+    Cluster, Connection, PATIENCE, Redis, Seed, Server, Value, bulk, eventually, field, ok,
+    program, shown,
 };
 
 use super::{Outcome, quorate, text};
 
 const EXPIRES_AT_MS: i64 = 4_000_000_000_000;
 
-/// Fields of the large hash: more than the reader takes in one part.
-const FIELDS: i64 = 30_000;
+const FIELDS: i64 = 1200;
+
+/// Words of a field's value with which the hash is more than the reader takes in one part.
+const LARGE: usize = 64;
 
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
 
@@ -41,14 +43,13 @@ pub(super) fn run_all(connection: &mut Connection, lines: &[&str]) {
 }
 
 /// A value for each capability that servers differ in.
-fn fill(connection: &mut Connection) {
+fn fill(connection: &mut Connection, words: usize) {
+    let mut seed = Seed::new(1);
     run_all(connection, STREAM);
     let mut hash = vec!["HSET".to_string(), "hash".to_string()];
     for number in 0..FIELDS {
-        hash.extend([
-            format!("f{number}"),
-            format!("{:x}", number << 40).repeat(4),
-        ]);
+        let value = (0..words).map(|_| format!("{:016x}", seed.next()));
+        hash.extend([format!("f{number}"), value.collect()]);
     }
     assert_eq!(connection.call(&hash).unwrap(), Value::Int(FIELDS));
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
@@ -134,7 +135,7 @@ fn export_and_load(port: u16, target: Option<&str>, loader: &str, holds: Holds) 
 #[test]
 fn an_export_loads_in_its_target() {
     let server = Server::start(3, &[]);
-    fill(&mut connect(server.port()));
+    fill(&mut connect(server.port()), 1);
     for (target, loader, holds) in [
         (Some("redis-5"), "redis-7.0", Holds::Values),
         (Some("redis-7.0"), "redis-7.0", Holds::Counters),
@@ -156,7 +157,7 @@ fn redis_and_valkey_are_exported_for_each_other() {
         let Some(source) = start(name, home.path()) else {
             continue;
         };
-        fill(&mut source.connect());
+        fill(&mut source.connect(), LARGE);
         export_and_load(source.port(), Some(other), other, Holds::FieldExpiry);
         export_and_load(source.port(), None, name, Holds::FieldExpiry);
         export_and_load(
@@ -207,7 +208,7 @@ fn await_replica(ours: &mut Connection, port: u16) -> String {
 fn replicas_of_every_kind_follow_at_once() {
     let server = Server::start(3, &[]);
     let mut ours = connect(server.port());
-    fill(&mut ours);
+    fill(&mut ours, 1);
     let follow = format!("REPLICAOF 127.0.0.1 {}", server.port());
     let start_replica = |name: &str| {
         let home = tempfile::tempdir().unwrap();
@@ -238,6 +239,53 @@ fn replicas_of_every_kind_follow_at_once() {
     assert!(await_replica(&mut ours, old.port()).ends_with("omitted=2"));
     expect_data(&mut old.connect(), ["s2", "h2"], Holds::Counters);
     assert!(server.said().contains("active time of stream consumers"));
+}
+
+#[test]
+fn only_a_quorate_replica_gets_producers_and_released_entries() {
+    let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
+    let [mut ours, mut theirs] = [&source, &copy].map(|server| connect(server.port()));
+    let write = |ours: &mut Connection, key: &str| {
+        for line in [
+            "XADD KEY 1-1 a 1",
+            "XCFGSET KEY IDMP-DURATION 9000",
+            "XADD KEY IDMP p m * a 2",
+            "XADD KEY IDMPAUTO q * a 3",
+            "XGROUP CREATE KEY group 0",
+            "XREADGROUP GROUP group reader STREAMS KEY >",
+            "XNACK KEY group SILENT IDS 1 1-1",
+        ] {
+            run_all(ours, &[&line.replace("KEY", key)]);
+        }
+    };
+    write(&mut ours, "before");
+    let redis = Redis::start();
+    let follow = format!("REPLICAOF 127.0.0.1 {}", source.port());
+    assert_eq!(
+        (theirs.ask(&follow), redis.connect().ask(&follow)),
+        (ok(), ok())
+    );
+    await_replica(&mut ours, redis.port());
+    eventually("the snapshot is loaded", || {
+        theirs.ask("XLEN before") == Value::Int(3)
+    });
+    write(&mut ours, "after");
+    run_all(&mut ours, &["SET last 1"]);
+    eventually("the commands arrive", || {
+        theirs.ask("GET last") == bulk("1")
+    });
+    for key in ["before", "after"] {
+        for line in ["XINFO STREAM KEY", "XINFO GROUPS KEY", "XPENDING KEY group"] {
+            let line = line.replace("KEY", key);
+            assert_eq!(theirs.ask(&line), ours.ask(&line), "{line}");
+        }
+    }
+    assert!(await_replica(&mut ours, redis.port()).contains("omitted="));
+    let mut old = redis.connect();
+    assert_eq!(old.ask("XLEN after"), Value::Int(3));
+    let stats = old.ask("INFO stats").text();
+    assert_eq!(field(&stats, "unexpected_error_replies"), Some("0"));
+    assert!(source.said().contains("idempotent producers"));
 }
 
 #[test]
