@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::now_ms;
 use crate::command::Rng;
+use crate::command::keys::dumped_as;
+use crate::keyspace::Passed;
+use crate::rdb::{Form, Receiver, read_value, unseal};
 use crate::resp::{Args, Decoder};
 
 use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, draw, with_args};
@@ -67,10 +70,18 @@ impl Replica {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == crate::keyspace::Passed::LOSSLESS {
+            if args.get(0) == Passed::LOSSLESS {
                 continue;
             }
-            let reply = self.run(db, args);
+            let reply = match args.is(0, "restore") {
+                true => {
+                    let payload = for_unknown_redis(args.get(3));
+                    let mut words: Vec<&[u8]> = args.iter_from(0).collect();
+                    words[3] = &payload;
+                    with_args(&words, |args| self.run(db, args))
+                }
+                false => self.run(db, args),
+            };
             if reply.starts_with(b"-") {
                 return Err(format!(
                     "{}: {}",
@@ -89,6 +100,13 @@ impl Replica {
         }
         Ok(())
     }
+}
+
+/// A payload as a replica that announces no version gets it.
+fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
+    let (content, dialect) = unseal(payload).expect("a payload");
+    let value = read_value(content, dialect, &Default::default()).expect("a value");
+    dumped_as(value.view(), Form::For(Receiver::UnknownRedis))
 }
 
 #[test]
