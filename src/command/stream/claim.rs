@@ -1,5 +1,6 @@
 //! Pending entries that go to another consumer: `XCLAIM`, `XAUTOCLAIM`.
 
+use crate::catalog::version;
 use crate::command::argument::at_least;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -139,7 +140,15 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         forces: options.forces,
         rules: rules(context),
     };
+    // The form in which Redis replicates `XREADGROUP`.
+    let is_read = context.is_from_source()
+        && context.since(version::SECOND)
+        && options.forces
+        && given == [options.last_id];
     let claimed = claiming(context, key, &claim, |stream| {
+        if is_read {
+            stream.count_replicated_read(claim.group, options.last_id);
+        }
         stream.change_group(claim.group, |group| {
             group.last_id = group.last_id.max(options.last_id);
         });

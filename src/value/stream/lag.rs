@@ -51,6 +51,15 @@ impl Stream {
         read
     }
 
+    /// Counts an entry that a group of Redis 7.0 or 7.2 has read. Those versions replicate the delivery, but not
+    /// `entries-read`, so this repeats their calculation.
+    pub fn count_replicated_read(&mut self, name: &[u8], id: StreamId) {
+        if let Some(group) = self.group(name).filter(|group| id > group.last_id) {
+            let read = self.read_after(group, &[id], StreamRules::V1);
+            self.change_group(name, |group| group.entries_read = read);
+        }
+    }
+
     /// How many entries there ever were up to this id, where no deletion has blurred that.
     pub fn added_up_to(&self, id: StreamId, rules: StreamRules) -> Option<u64> {
         if self.entries_added == 0 {

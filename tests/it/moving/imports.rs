@@ -339,8 +339,22 @@ fn a_manifest_names_the_files_of_an_aof() {
         theirs.info("aof_rewrite_in_progress") == "0"
     });
     theirs.run("RPUSH list b");
+    // Redis 7.0 does not log the group's new `entries-read`.
+    for line in [
+        "XADD s 1 a 1",
+        "XADD s 2 a 1",
+        "XADD s 3 a 1",
+        "XGROUP CREATE s g 0",
+    ] {
+        theirs.run(line);
+    }
+    theirs.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >");
     let manifest = target.home.path().join("appendonlydir/my log.manifest");
     target.import_path(&manifest, &[]).expect_done();
+    assert_eq!(
+        target.wire.run("XINFO GROUPS s"),
+        theirs.run("XINFO GROUPS s")
+    );
     target
         .wire
         .expect(&[("LRANGE list 0 -1", "[a b]"), ("FLUSHALL", "OK")]);
