@@ -96,13 +96,17 @@ class Scenario:
         """The reference for a route that replays commands, given a real server that has replayed the same ones.
 
         AOFs and replication do not record everything about consumer groups, so streams count as that copy has them.
-        Everything else counts as the source has it: Redis 8.8 loses a hash field when it replays a short expiry and
-        its renewal after the deadline, and quorate must not.
+        Everything else counts as the source has it, where quorate must do better than the copy: Redis 8.8 loses a hash
+        field when it replays a short expiry and its renewal after the deadline, and Redis 7.0 loses `entries-read`.
         """
         source = self.source.server
         expected, found = read_state(source), read_state(copy)
         for place, content in found.items():
             if content["type"] == "stream" == expected.get(place, {}).get("type"):
+                for name, group in content["groups"].items():
+                    read = group["entries-read"] = expected[place]["groups"][name]["entries-read"]
+                    repair = ("SETID", place[1], name, group["last-delivered-id"], "ENTRIESREAD")
+                    copy.client.pipeline([("SELECT", place[0]), ("XGROUP", *repair, -1 if read is None else read)])
                 expected[place] = content
         for database, key in (place for place in {*expected, *found} if expected.get(place) != found.get(place)):
             payload, expiry = source.client.pipeline([("SELECT", database), ("DUMP", key), ("PEXPIRETIME", key)])[1:]
