@@ -27,7 +27,7 @@ use super::packed::listpack;
 use super::reader::{Reader, put_length};
 use super::source::{Copied, Damage, Source};
 use super::strings::Strings;
-use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX};
+use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The kind of a hash that is plain.
 const HASH: u8 = 4;
@@ -95,6 +95,8 @@ pub struct FileReader<R> {
     text: Vec<u8>,
     what: String,
     open: Option<Open>,
+    /// Those of the stream that comes next.
+    active_times: Option<Vec<u8>>,
     /// Names of fields, by the template's number.
     templates: HashMap<u64, Vec<Vec<u8>>>,
     template_bytes: usize,
@@ -134,6 +136,7 @@ impl<R: Read> FileReader<R> {
             text: Vec::new(),
             what: String::new(),
             open: None,
+            active_times: None,
             templates: HashMap::new(),
             template_bytes: 0,
             is_through: false,
@@ -192,7 +195,10 @@ impl<R: Read> FileReader<R> {
                 250 => {
                     self.name = self.string()?;
                     self.text = self.string()?;
-                    return Ok(Item::About(&self.name, &self.text));
+                    if self.name != active_times::FIELD {
+                        return Ok(Item::About(&self.name, &self.text));
+                    }
+                    self.active_times = Some(std::mem::take(&mut self.text));
                 }
                 249 => self.skip(&[Shape::Bytes(1)])?,
                 248 => self.skip(&[Shape::Length])?,
@@ -281,6 +287,7 @@ impl<R: Read> FileReader<R> {
         let key = self.string()?;
         self.key.begin(BULK_BYTES_MAX);
         self.key.bytes = key;
+        let active_times = self.active_times.take();
         match kind.fate {
             Fate::Whole => {
                 self.value.begin(BULK_BYTES_MAX);
@@ -289,6 +296,12 @@ impl<R: Read> FileReader<R> {
                 if self.value.is_over {
                     self.what = format!("{} of more than 512 MB", kind.name);
                     return Ok(self.left_out());
+                }
+                // A tool that filters keys may have kept the field of another stream: then it is ignored.
+                let merge =
+                    |times: Vec<u8>| active_times::merge(&self.value.bytes, self.dialect, &times);
+                if let Some(merged) = active_times.and_then(merge) {
+                    self.value.bytes = merged;
                 }
             }
             Fate::Parts => {

@@ -25,6 +25,7 @@
 //!
 //! Not done here: what is done with keys and values (`command/`, `moving/`).
 
+mod active_times;
 mod annotate;
 mod convert;
 pub mod file;

@@ -236,10 +236,10 @@ impl Receiver {
                 lose(Loss::CustomType);
                 return false;
             }
-            ValueRef::Hash(hash) if !self.holds_field_expiry() => {
-                if hash.next_expiry_ms().is_some() {
-                    lose(Loss::FieldExpiry);
-                }
+            ValueRef::Hash(hash)
+                if !self.holds_field_expiry() && hash.next_expiry_ms().is_some() =>
+            {
+                lose(Loss::FieldExpiry);
             }
             ValueRef::Stream(stream) => {
                 for (state, number) in STREAM_STATE {

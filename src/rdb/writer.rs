@@ -7,8 +7,9 @@ use crate::value::ValueRef;
 
 use super::lzf::Packer;
 use super::reader::{put_length, put_string};
-use super::write::{Form, Out, kind_of, write_content};
-use super::{CHECKSUM, FUNCTIONS_VERSION, WRITTEN_VERSION};
+use super::receiver::Receiver;
+use super::write::{EXACT_STREAM, Form, Out, kind_of, write_content};
+use super::{CHECKSUM, FUNCTIONS_VERSION, WRITTEN_VERSION, active_times};
 
 pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.push(250);
@@ -81,12 +82,20 @@ impl FileWriter {
 
     /// A key with its value. `expires_at_ms`: 0 for never.
     pub fn entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
-        self.encoded_entry(db, key, expires_at_ms, kind_of(value, self.form), &[]);
+        let (mut form, mut kind) = (self.form, kind_of(value, self.form));
+        if let ValueRef::Stream(stream) = value
+            && (form, kind) == (Form::For(Receiver::Lossless), EXACT_STREAM)
+        {
+            self.aux(active_times::FIELD, &active_times::encode(stream));
+            form = Form::For(Receiver::Redis(FUNCTIONS_VERSION));
+            kind = kind_of(value, form);
+        }
+        self.encoded_entry(db, key, expires_at_ms, kind, &[]);
         let mut out = Out {
             bytes: &mut self.out,
             packer: Some(&mut self.packer),
         };
-        write_content(value, self.form, &mut out);
+        write_content(value, form, &mut out);
     }
 
     /// The same for a value that is already encoded, as type `kind`.

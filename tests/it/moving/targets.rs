@@ -142,12 +142,31 @@ fn an_export_loads_in_its_target() {
         (Some("valkey-8"), "redis-7.2", Holds::ActiveTime),
         (Some("redis-8"), "redis-8", Holds::FieldExpiry),
         (Some("valkey-9"), "valkey-9", Holds::FieldExpiry),
-        (None, "redis-8", Holds::FieldExpiry),
     ] {
         export_and_load(server.port(), target, loader, holds);
     }
     let refused = export(server.port(), Path::new("-"), &["--target", "redis-4"]);
     assert!(refused.expect_refusal().contains("redis-4"));
+}
+
+#[test]
+fn a_backup_with_consumers_is_lossless_and_loads_in_redis_7_0() {
+    let (server, copy) = (Server::start(2, &[]), Server::start(1, &[]));
+    let mut ours = connect(server.port());
+    fill(&mut ours, 1);
+    run_all(&mut ours, &["HPERSIST hash FIELDS 1 f7"]);
+    let home = tempfile::tempdir().unwrap();
+    let [from, to] = [&server, &copy].map(|one| format!("127.0.0.1:{}", one.port()));
+    quorate(&["backup", "--from", &from, text(home.path())]).expect_done();
+    let backup = std::fs::read_dir(home.path()).unwrap().next().unwrap();
+    let file = home.path().join("dump.rdb");
+    std::fs::rename(backup.unwrap().path(), &file).unwrap();
+    let redis = Redis::start_on(home.path(), &[]);
+    expect_data(&mut redis.connect(), ["stream", "hash"], Holds::Counters);
+    let said = quorate(&["import", text(&file), "--to", &to]).expect_done();
+    assert!(said.contains("only `quorate restore` applies"), "{said}");
+    let full = "XINFO STREAM stream FULL";
+    assert_eq!(connect(copy.port()).ask(full), ours.ask(full));
 }
 
 #[test]

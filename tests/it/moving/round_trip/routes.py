@@ -122,8 +122,8 @@ def backup_restore(scenario):
     scenario.tool("verify", scenario.backup)
     scenario.tool("restore", scenario.backup.parent, "--dir", directory)
     scenario.check(scenario.origin, start_on(scenario, directory))
-    # A backup keeps everything, so it has RDB types that Redis 7.0 and Valkey do not read.
-    if scenario.dialect == "redis-8":
+    # A backup has field expiry in Redis' format, which Valkey does not read.
+    if scenario.dialect != "valkey-9":
         load_in_redis(scenario, scenario.backup.read_bytes())
 
 
