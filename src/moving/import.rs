@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::backup::Metadata;
 use crate::config::Durability;
 use crate::embed::Node;
 use crate::rdb::{Entry, Item, LeftOut};
@@ -59,12 +60,22 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
         (Some(to), None) => {
             let target = arguments.place(to)?;
             let (mut source, filter) = Source::open(&arguments, path)?;
+            mention_users(source.aux());
             source
                 .load(&arguments, filter, &target)?
                 .conclude(&arguments)
         }
-        (None, Some(directory)) => into_directory(&arguments, path, directory, &|_, _, _| Ok(())),
+        (None, Some(directory)) => into_directory(&arguments, path, directory, &|_, aux, _| {
+            mention_users(aux);
+            Ok(())
+        }),
         _ => Err(format!("exactly one of --to and --dir is required\n\n{USAGE}").into()),
+    }
+}
+
+fn mention_users(aux: &AuxFields) {
+    if !Metadata::from_fields(aux).users.is_empty() {
+        eprintln!("this backup also has users and settings, which only `quorate restore` applies");
     }
 }
 
@@ -213,7 +224,7 @@ fn load_files(
     for input in inputs {
         replay.begin_file();
         before += each_piece(input, &mut |piece, at| {
-            pieces += 1;
+            pieces += u64::from(piece.is_counted());
             progress.tell(pieces, before + at);
             if let Some(bookmark) = bookmark
                 && noted.elapsed() > BOOKMARK_INTERVAL

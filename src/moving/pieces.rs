@@ -21,6 +21,17 @@ pub enum Piece<'p> {
     Truncated(&'p str),
 }
 
+impl Piece<'_> {
+    /// Whether progress counts it: a key or a command.
+    #[inline]
+    pub fn is_counted(&self) -> bool {
+        match self {
+            Piece::Item(Item::Entry(entry), _) => !entry.continues,
+            piece => matches!(piece, Piece::Command(_)),
+        }
+    }
+}
+
 /// Takes a piece and the offset at which it begins.
 pub type Each<'e> = dyn FnMut(Piece<'_>, u64) -> Result<(), String> + 'e;
 

@@ -49,7 +49,7 @@ impl Survey {
             }
             survey.db = 0;
             survey.bytes += each_piece(input, &mut |piece, at| {
-                pieces += 1;
+                pieces += u64::from(piece.is_counted());
                 progress.tell(pieces, survey.bytes + at);
                 match piece {
                     Piece::Item(..) if survey.has_commands => {
