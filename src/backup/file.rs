@@ -1,13 +1,16 @@
 //! One file that is written, on this machine.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// What the name of a file ends with that is not whole yet.
 pub const PARTIAL: &str = ".partial";
+
+/// Why a file cannot be begun.
+pub const BUSY: &str = "another process is writing this file";
 
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -41,16 +44,33 @@ impl LocalFile {
             Access::Default => 0o666,
             Access::Owner => 0o600,
         };
-        // A leftover would keep its own mode. If it cannot be removed, the next line fails.
+        // A writer holds a lock, so a file without one is a leftover.
+        let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        if File::open(partial(path)).is_ok_and(|file| is_locked(&file)) {
+            return Err(io::Error::other(BUSY));
+        }
+        // It would keep its own mode. If it cannot be removed, creating fails.
         let _ = fs::remove_file(partial(path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(mode);
         let file = file.open(partial(path))?;
+        if is_locked(&file) {
+            return Err(io::Error::other(BUSY));
+        }
         Ok(LocalFile {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
             path: path.to_path_buf(),
             is_whole: false,
         })
+    }
+
+    /// Whether the partial name is still this file's: not every file system has locks.
+    fn has_its_name(&self) -> bool {
+        let (own, named) = (
+            self.file.get_ref().metadata(),
+            fs::metadata(partial(&self.path)),
+        );
+        own.is_ok_and(|own| named.is_ok_and(|named| own.ino() == named.ino()))
     }
 }
 
@@ -79,6 +99,9 @@ impl Target for LocalFile {
     fn finish(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
+        if !self.has_its_name() {
+            return Err(io::Error::other(BUSY));
+        }
         fs::rename(partial(&self.path), &self.path)?;
         self.is_whole = true;
         File::open(folder(&self.path))?.sync_all()
@@ -87,7 +110,7 @@ impl Target for LocalFile {
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
-        if !self.is_whole {
+        if !self.is_whole && self.has_its_name() {
             let _ = fs::remove_file(partial(&self.path));
         }
     }

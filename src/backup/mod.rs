@@ -29,9 +29,12 @@ use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock;
 
 use bucket::Bucket;
-use file::{LocalFile, PARTIAL};
+use file::{BUSY, LocalFile, PARTIAL};
 
 pub use copy::{Copied, copy};
 pub use file::{Access, Target};
@@ -43,6 +46,9 @@ const S3: &str = "s3://";
 
 const BEGIN: &str = "quorate-";
 const END: &str = ".rdb";
+
+/// Seconds for which a backup looks for a free name.
+const NAME_ATTEMPTS: usize = 30;
 
 /// The files of a folder, with their bytes.
 type Listing = BTreeMap<String, u64>;
@@ -82,6 +88,18 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
 /// What a backup is called that began then (Unix time in seconds): names sort as times do.
 pub fn name(begun_s: u64) -> String {
     format!("{BEGIN}{}{END}", date(begun_s))
+}
+
+/// A copy that the user has renamed, such as `quorate-before-upgrade.rdb`, is neither restored nor removed.
+fn is_backup(name: &str) -> bool {
+    let date = name
+        .strip_prefix(BEGIN)
+        .and_then(|name| name.strip_suffix(END));
+    let parts = date.and_then(|date| date.as_bytes().split_at_checked(8));
+    parts.is_some_and(|(day, time)| {
+        let is_of_time = |byte: &u8| byte.is_ascii_digit() || b"TZ-".contains(byte);
+        day.iter().all(u8::is_ascii_digit) && time.iter().all(is_of_time)
+    })
 }
 
 impl Place {
@@ -130,8 +148,7 @@ impl Place {
     /// The place cannot be looked at.
     pub fn backups(&self) -> Result<Vec<String>, String> {
         let names = self.list()?.into_keys();
-        let names = names.filter(|name| name.starts_with(BEGIN) && name.ends_with(END));
-        Ok(names.collect())
+        Ok(names.filter(|name| is_backup(name)).collect())
     }
 
     /// The newest backup whose name is a date.
@@ -175,6 +192,30 @@ impl Place {
         })
     }
 
+    /// Starts a backup under a name that no other has, and returns that name. Waits for the next second if need be.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn begin_backup(&self) -> Result<(String, Box<dyn Target>), String> {
+        for _ in 0..NAME_ATTEMPTS {
+            let name = name(clock::now_ms() / 1000);
+            match self.create(&name, Access::Owner) {
+                Err(why) if why != BUSY => {
+                    return Err(format!("{}: {why}", self.path(&name).display()));
+                }
+                // A policy may allow writing without listing.
+                Ok(target) if !self.list().unwrap_or_default().contains_key(&name) => {
+                    return Ok((name, target));
+                }
+                _ => std::thread::sleep(Duration::from_millis(1000 - clock::now_ms() % 1000)),
+            }
+        }
+        Err(format!(
+            "{}: other backups keep taking the name",
+            self.path("").display()
+        ))
+    }
+
     /// Writes the RDB file that comes as a backup.
     ///
     /// # Errors
@@ -185,11 +226,12 @@ impl Place {
         copied.map_err(|why| format!("{}: {why}", self.path(name).display()))
     }
 
-    /// Leaves the newest `count` backups, and all else that is there.
+    /// Leaves the newest `count` backups, and all else that is there. The one just `made` stays even if others
+    /// have later dates.
     ///
     /// # Errors
     /// One cannot be removed.
-    pub fn keep(&self, count: usize) -> Result<(), String> {
+    pub fn keep(&self, count: usize, made: &str) -> Result<(), String> {
         let backups = self.backups()?;
         let (gone, kept) = backups.split_at(backups.len().saturating_sub(count));
         let is_left_over = |name: &&String| {
@@ -201,6 +243,7 @@ impl Place {
         let files = self.list()?;
         let left_over = files.keys().filter(is_left_over);
         gone.iter()
+            .filter(|name| *name != made)
             .chain(left_over)
             .try_for_each(|name| match self {
                 Place::Folder(folder) => fs::remove_file(folder.join(name))
@@ -266,23 +309,40 @@ mod tests {
     }
 
     #[test]
+    fn backups_of_the_same_second_get_names_of_their_own() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = Place::at(folder.path().to_str().unwrap()).unwrap();
+        let (first, mut finished) = place.begin_backup().unwrap();
+        finished.finish().unwrap();
+        let (second, mut running) = place.begin_backup().unwrap();
+        assert_eq!(place.create(&second, Access::Owner).err().unwrap(), BUSY);
+        let (third, mut last) = place.begin_backup().unwrap();
+        running.finish().unwrap();
+        last.finish().unwrap();
+        assert_eq!(place.backups().unwrap(), [first, second, third]);
+    }
+
+    #[test]
     fn the_newest_stay() {
         let folder = tempfile::tempdir().unwrap();
         let names = [
-            "quorate-1.rdb",
-            "quorate-1.rdb.partial",
-            "quorate-2.rdb",
-            "quorate-3.rdb",
-            "quorate-3.rdb.partial",
+            "quorate-20200101T000000Z.rdb",
+            "quorate-20200101T000000Z.rdb.partial",
+            "quorate-20200102T000000Z.rdb",
+            "quorate-20200103T000000Z.rdb",
+            "quorate-20200103T000000Z.rdb.partial",
             "other.rdb",
+            "quorate-before-upgrade.rdb",
+            "quorate-20200104T000000Z-copy.rdb",
         ];
         for name in names {
             fs::write(folder.path().join(name), "").unwrap();
         }
         let place = Place::at(folder.path().to_str().unwrap()).unwrap();
-        place.keep(2).unwrap();
+        place.keep(2, names[3]).unwrap();
+        place.keep(1, names[2]).unwrap();
         let left = names.map(|name| folder.path().join(name).exists());
-        assert_eq!(left, [false, false, true, true, true, true]);
+        assert_eq!(left, [false, false, true, true, true, true, true, true]);
         assert_eq!(place.backups().unwrap(), names[2..4]);
     }
 

@@ -14,6 +14,7 @@ use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
 use crate::node::{Feed, FeedReader};
+use crate::raft::NOTHING_APPLIED;
 
 /// After how long a place is tried again that was in trouble.
 const AGAIN: Duration = Duration::from_secs(60);
@@ -109,6 +110,8 @@ impl Backups {
                 Ok(pause) => pause,
                 // The node ends: nothing is wrong.
                 Err(_) if state.has_ended => return,
+                // The cluster is still forming.
+                Err(why) if why.contains(NOTHING_APPLIED) => Duration::from_secs(1),
                 Err(why) => {
                     if state.info.trouble.as_ref() != Some(&why) {
                         tracing::error!("backups: {why}");
@@ -170,7 +173,7 @@ impl Backups {
         (state.info.last_bytes, state.info.trouble) = (copied.bytes, None);
         drop(state);
         if plan.keep > 0 {
-            place.keep(plan.keep)?;
+            place.keep(plan.keep, &name)?;
         }
         Ok(Duration::ZERO)
     }

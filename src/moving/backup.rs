@@ -1,8 +1,7 @@
 //! `quorate backup`: a snapshot with users and settings, into a folder or a bucket of which the newest stay.
 
-use crate::backup::{self, Access, Metadata, Place};
+use crate::backup::{Metadata, Place};
 use crate::catalog::Catalog;
-use crate::clock;
 use crate::rdb::AUX_VERSION;
 
 use super::arguments::Arguments;
@@ -22,6 +21,9 @@ AWS_CA_BUNDLE, HTTPS_PROXY, ..).
 
 A node makes backups by itself with the setting backup-dir.";
 
+/// The first major version of Redis with users.
+const ACL_SINCE: u32 = 6;
+
 pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &["--from", "--keep"], USAGE)?;
     let Some(from) = arguments.value("--from") else {
@@ -32,13 +34,12 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
         return Err("--keep 0 would keep not even this one".into());
     }
     let place = Place::at(&arguments.words[0])?;
-    let name = backup::name(clock::now_ms() / 1000);
-    let path = place.path(&name);
-    let named = |why: String| format!("{}: {why}", path.display());
     let mut omissions = Omissions::default();
     let mut source = Source::connect(&arguments.place(from)?, &mut omissions)?;
     let metadata = metadata(&mut source, &mut omissions)?;
-    let mut target = place.create(&name, Access::Owner).map_err(named)?;
+    let (name, mut target) = place.begin_backup()?;
+    let path = place.path(&name);
+    let named = |why: String| format!("{}: {why}", path.display());
     if source.sync(source.may_need_valkey_dialect())? >= AUX_VERSION {
         target = metadata.annotate(target);
     }
@@ -48,7 +49,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     // An incomplete backup displaces no older one, unless the user accepts it.
     omissions.conclude(&arguments)?;
     match keep {
-        Some(keep) => Ok(place.keep(keep as usize)?),
+        Some(keep) => Ok(place.keep(keep as usize, &name)?),
         None => Ok(()),
     }
 }
@@ -62,8 +63,10 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
                 metadata.add_listed_user(line.bytes());
             }
         }
-        // Redis 5 has no users.
-        Err(why) if why.starts_with("ERR unknown command") => {}
+        Err(_)
+            if source
+                .major_version()
+                .is_some_and(|major| major < ACL_SINCE) => {}
         Err(why) => omissions.add("list of users", || why),
     }
     match source.call(&["CONFIG", "GET", "*"])?.ok() {

@@ -8,6 +8,7 @@ use crate::rdb::{FileReader, Item};
 use crate::remote::{Answer, Place, Remote, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
 
+use super::servers::info_field;
 use super::status::Omissions;
 
 /// How long the server may be silent. An older release sends nothing while it writes its checkpoint.
@@ -113,7 +114,9 @@ impl Source {
         for db in databases.split_whitespace() {
             let keys = match &self.info {
                 None => Some("keys=unknown"),
-                Some(info) => field(info, &format!("db{db}")).and_then(|all| all.split(',').next()),
+                Some(info) => {
+                    info_field(info, &format!("db{db}")).and_then(|all| all.split(',').next())
+                }
             };
             if let Some(keys) = keys {
                 let reason = "eventual database (its keys are in no snapshot)";
@@ -125,7 +128,7 @@ impl Source {
     /// A node of a Redis Cluster has only the keys of its shard.
     fn check_cluster(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         let is_cluster = match &self.info {
-            Some(info) => field(info, "cluster_enabled") == Some("1"),
+            Some(info) => info_field(info, "cluster_enabled") == Some("1"),
             // Every user may send `HELLO`.
             None => {
                 let hello = self.call(&["HELLO", "2"])?;
@@ -145,6 +148,12 @@ impl Source {
             }
         }
         Ok(())
+    }
+
+    /// That of Redis which the server claims. `None` if `INFO` was refused.
+    pub fn major_version(&self) -> Option<u32> {
+        let version = info_field(self.info.as_ref()?, "redis_version")?;
+        version.split('.').next()?.parse().ok()
     }
 
     /// Whether a Valkey may have hashes with expiring fields, which it sends only in its own dialect.
@@ -175,11 +184,6 @@ impl Source {
         let header = FileReader::new(&self.remote.pending()[..HEADER_BYTES]);
         Ok(header.map_err(|damage| named(&damage))?.version())
     }
-}
-
-fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    let mut lines = info.lines();
-    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.

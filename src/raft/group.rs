@@ -49,6 +49,9 @@ pub use standing::Standing;
 pub(super) use start::write_membership;
 pub use state::{MemberState, Role, State};
 
+/// Why a node that has not joined a cluster cannot write a checkpoint.
+pub const NOTHING_APPLIED: &str = "nothing is applied yet";
+
 /// One member of one Raft group, running on the executor that started it.
 ///
 /// Clones share it. It runs until [`stop`](Group::stop); dropping every clone does not end it.
@@ -179,7 +182,7 @@ impl Group {
     pub async fn checkpoint(&self) -> io::Result<CheckpointMeta> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         let applied = self.proposals.whole.get().or(applied);
-        let applied = applied.ok_or_else(|| io::Error::other("nothing is applied yet"))?;
+        let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
         // A group that stopped meanwhile purges nothing; the checkpoint stands all the same.
         self.raft.trigger().snapshot().await.ok();

@@ -57,7 +57,7 @@ mod wire;
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
 pub use group::{
     Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
-    Role, Standing, State, refuse_witnesses,
+    NOTHING_APPLIED, Role, Standing, State, refuse_witnesses,
 };
 pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
