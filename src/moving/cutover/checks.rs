@@ -134,6 +134,19 @@ pub fn dropped_writes(target: &Info) -> Vec<String> {
     lines.collect()
 }
 
+/// Nothing is evicted or refused while a cluster follows, so it may hold more than it can keep.
+pub fn over_memory_limit(memory: &Info) -> Option<String> {
+    let limits = ["maxmemory", "maxmemory_smallest"].map(|name| memory.number(name).unwrap_or(0));
+    let limit = limits.into_iter().filter(|limit| *limit > 0).min()?;
+    let used = memory
+        .number("used_memory")
+        .ok()
+        .filter(|used| *used > limit)?;
+    Some(format!(
+        "what the target will evict or refuse after the switch: it uses {used} bytes, and maxmemory is {limit}"
+    ))
+}
+
 /// The addresses of the other masters that own slots, from `CLUSTER NODES`.
 pub fn other_masters(nodes: &str) -> Vec<&str> {
     let masters = nodes.lines().filter_map(|line| {

@@ -18,7 +18,10 @@ use crate::remote::{Answer, Place, Remote};
 use super::arguments::Arguments;
 use super::status::{ALLOW_PARTIAL, Failure};
 
-use checks::{Info, Refusal, check_history, check_link, dropped_writes, is_idle, other_masters};
+use checks::{
+    Info, Refusal, check_history, check_link, dropped_writes, is_idle, other_masters,
+    over_memory_limit,
+};
 
 const USAGE: &str = "\
 usage: quorate cutover SOURCE TARGET
@@ -27,8 +30,8 @@ SOURCE is the Redis or Valkey master that TARGET follows (REPLICAOF). Its writes
 them and takes writes itself. Then move your clients, before the pause ends.
 
 It refuses, with status 1 and SOURCE not paused, if TARGET follows another server, the link is down, or SOURCE is a
-replica. Without --allow-partial it also refuses if TARGET has dropped writes, or SOURCE is one of several masters of
-a Redis Cluster.
+replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its maxmemory, or if SOURCE is
+one of several masters of a Redis Cluster.
   --hold SECONDS   how long writes are paused at SOURCE; 30";
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -200,6 +203,8 @@ impl Cutover {
         check_link(&source, self.asks_leader.then_some(&target))?;
         let mut omissions = dropped_writes(&target);
         omissions.extend(self.other_shards().map_err(Refusal::Permanent)?);
+        let memory = self.target.info("memory").map_err(Refusal::Permanent)?;
+        omissions.extend(over_memory_limit(&memory));
         if !omissions.is_empty() && !self.allows_partial {
             return Err(Refusal::Permanent(format!(
                 "the target lacks data:\n  {}\n{ALLOW_PARTIAL} accepts that",

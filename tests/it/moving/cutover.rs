@@ -47,6 +47,16 @@ fn expect_refused(source: u16, target: &Server, options: &[&str], text: &str) {
 }
 
 #[test]
+fn a_target_over_its_memory_limit_is_refused() {
+    let source = Redis::start();
+    Wire::connect(source.port()).run("SET key value");
+    let target = follower_of(source.port(), 1, &["--maxmemory-policy", "allkeys-lru"]);
+    assert_eq!(target.wire().run("CONFIG SET maxmemory 1"), ok());
+    expect_refused(source.port(), &target, &[], "maxmemory is 1");
+    target.wire().expect(&[("GET key", "value")]);
+}
+
+#[test]
 fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     let (master, replica, other) = (Redis::start(), Redis::start(), Redis::start());
     let (mut first, mut second) = (Wire::connect(master.port()), Wire::connect(replica.port()));
