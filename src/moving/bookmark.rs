@@ -8,12 +8,14 @@ use crate::clock;
 use crate::rdb::Item;
 
 use super::arguments::Arguments;
+use super::difference::{Verdict, judge};
+use super::dump::{Dump, Found};
 use super::input::Input;
 use super::loader::Loader;
 use super::pieces::{Piece, each_piece};
 
-/// Keys whose presence is checked with one command.
-const CHECKED_KEYS: usize = 1000;
+/// Keys that are checked in one round trip.
+const CHECKED_KEYS: usize = 100;
 
 pub struct Bookmark {
     path: PathBuf,
@@ -40,7 +42,8 @@ impl Bookmark {
         })
     }
 
-    /// The offset at which to resume: 0 unless the target still has every key before the bookmark.
+    /// The offset at which to resume: 0 unless the target still has every key before the bookmark, unchanged.
+    /// Keys that come in several parts are not checked: they are sent again.
     ///
     /// # Errors
     /// The file's or the connection's.
@@ -51,19 +54,30 @@ impl Bookmark {
         let Some(position) = position.filter(|position| *position > 0) else {
             return Ok(0);
         };
-        let (mut db, mut keys, mut is_intact) = (0, Vec::new(), true);
+        let (mut db, mut keys, mut is_intact, mut was_cut) = (0, Vec::new(), true, false);
         each_piece(input, &mut |piece, at| {
-            if let Piece::Item(Item::Entry(entry), _) = piece
+            if let Piece::Item(Item::Entry(entry), dialect) = piece
                 && is_intact
                 && at < position
                 && (entry.expires_at_ms == 0 || entry.expires_at_ms > clock::now_ms())
                 && loader.filter.wants(entry.db, entry.key)?
             {
+                if std::mem::replace(&mut was_cut, entry.is_cut) || entry.is_cut {
+                    return Ok(());
+                }
                 if entry.db != db || keys.len() == CHECKED_KEYS {
                     is_intact = has_all(loader, db, std::mem::take(&mut keys))?;
                 }
+                // In JSON lines the first part does not say that more follow, so it would be skipped.
+                is_intact &= !entry.continues;
                 db = entry.db;
-                keys.push(entry.key.to_vec());
+                let dump = Dump {
+                    content: entry.content.to_vec(),
+                    dialect,
+                    expires_at_ms: entry.expires_at_ms,
+                    is_expiry_estimated: false,
+                };
+                keys.push((entry.key.to_vec(), Found::Key(dump)));
             }
             Ok(())
         })?;
@@ -74,7 +88,7 @@ impl Bookmark {
             return Ok(position);
         }
         eprintln!(
-            "an earlier import was interrupted, and the target lacks keys of it: starting over"
+            "an earlier import was interrupted, and the target has changed since: starting over"
         );
         Ok(0)
     }
@@ -89,9 +103,23 @@ impl Bookmark {
     }
 }
 
-fn has_all(loader: &mut Loader, db: u64, mut keys: Vec<Vec<u8>>) -> Result<bool, String> {
-    let count = keys.len() as i64;
-    keys.insert(0, b"EXISTS".to_vec());
-    Ok(count == 0
-        || loader.pipeline.select(db)? && loader.pipeline.call(&keys)?.int() == Some(count))
+fn has_all(loader: &mut Loader, db: u64, keys: Vec<(Vec<u8>, Found)>) -> Result<bool, String> {
+    if !loader.pipeline.select(db)? {
+        return Ok(false);
+    }
+    let requests = keys
+        .iter()
+        .flat_map(|(key, _)| [[b"DUMP", &key[..]], [b"PEXPIRETIME", key]]);
+    let mut answers = loader.pipeline.call_all(requests)?.into_iter();
+    Ok(keys.iter().all(|(_, expected)| {
+        answers
+            .next()
+            .zip(answers.next())
+            .is_some_and(|(payload, expiry)| {
+                matches!(
+                    judge(expected, &Dump::read(payload, &expiry, None), None),
+                    Verdict::Same
+                )
+            })
+    }))
 }

@@ -49,7 +49,15 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     comparison.check_coverage()?;
     comparison.compare_libraries()?;
     let mut progress = Progress::begin("comparing", 0);
-    for db in &comparison.first.databases()? | &comparison.second.databases()? {
+    let mut databases = comparison
+        .first
+        .databases(&|_| true, &mut comparison.omissions)?;
+    databases.extend(
+        comparison
+            .second
+            .databases(&|_| true, &mut comparison.omissions)?,
+    );
+    for db in databases {
         comparison.compare_database(db, sample, &mut progress)?;
     }
     comparison.check_coverage()?;

@@ -91,6 +91,10 @@ pub fn into_directory(
 ) -> Result<(), Failure> {
     let named = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
     let path = Path::new(directory);
+    if directory.is_empty() {
+        return Err("--dir is empty".into());
+    }
+    let has_existed = path.exists();
     if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
         let text =
             "it is not empty: name a new directory, or import into the running node with --to";
@@ -120,12 +124,22 @@ pub fn into_directory(
     let loaded = load();
     let stopped = node.stop().wait().map_err(|error| named(&error));
     if loaded.is_err() {
-        let _ = fs::remove_dir_all(path);
+        clear(path, has_existed);
     }
     let omissions = loaded?;
     stopped?;
     println!("start a node with it: quorate --dir {directory}");
     omissions.conclude(arguments)
+}
+
+/// Removes what a failed import has written. A directory that the user made stays, with its owner and mode.
+fn clear(directory: &Path, keeps_directory: bool) {
+    for item in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
+    }
+    if !keeps_directory {
+        let _ = fs::remove_dir(directory);
+    }
 }
 
 /// A source that was checked as far as possible. Nothing has been written yet.
@@ -141,6 +155,9 @@ impl Source {
         if let Some(url) = Url::parse(text)? {
             let mut server = text;
             if let Some(db) = url.db {
+                if arguments.has("--db") {
+                    return Err("name the database in the URL or with --db, not both".into());
+                }
                 filter.add_database(db);
                 server = text.rsplit_once('/').map_or(text, |(server, _)| server);
             }
@@ -148,6 +165,10 @@ impl Source {
                 Source::Live(Servers::connect(&arguments.source(server)?)?),
                 filter,
             ));
+        }
+        let is_address = !path.exists() && !text.contains('/') && Place::parse(text).is_ok();
+        if is_address {
+            return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
         let inputs = open_all(path)?;
         let survey = Survey::of(&inputs)?;
@@ -240,7 +261,7 @@ fn load_files(
                     if survey.is_replayed(entry.db, entry.key) {
                         replay.entry(&entry, dialect)?;
                     } else if let Some(db) = survey.destination(entry.db)
-                        && before + at >= resume_at
+                        && (before + at >= resume_at || entry.is_cut || entry.continues)
                     {
                         loader.entry(&Entry { db, ..entry }, dialect)?;
                     }
@@ -254,7 +275,11 @@ fn load_files(
                         loader.left_out(&LeftOut { db, ..left_out })?;
                     }
                 }
-                Piece::Item(Item::About(..) | Item::End, _) => {}
+                Piece::Item(Item::About(..) | Item::End, _) | Piece::NoChecksum => {}
+                Piece::NoFormat => eprintln!(
+                    "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
+                     wrote it, it has no field expiries, consumer groups or functions."
+                ),
                 Piece::Command(args) => replay.command(args, loader),
                 Piece::Truncated(how) => {
                     let example = || format!("{input}, byte {at}: {how}");

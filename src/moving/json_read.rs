@@ -30,6 +30,9 @@ const MEMBERS: [&str; 11] = [
     "end",
 ];
 
+/// What the reader puts into `"escaped"` of a line with such names; see [`legacy_name`].
+const LEGACY_ESCAPES: &str = "legacy";
+
 /// Calls `each` with the keys and function libraries of a file. Returns its length.
 ///
 /// # Errors
@@ -37,7 +40,7 @@ const MEMBERS: [&str; 11] = [
 pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);
-    let (mut awaits_end, mut is_empty) = (false, true);
+    let (mut awaits_end, mut is_empty, mut has_format) = (false, true, false);
     for number in 1u64.. {
         bytes.clear();
         let length = file
@@ -57,7 +60,7 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         }
         is_empty = false;
         let invalid = |why: &dyn std::fmt::Display| format!("line {number}, at byte {at}: {why}");
-        let line: Json = match serde_json::from_slice(text) {
+        let mut line: Json = match serde_json::from_slice(text) {
             Ok(line) => line,
             Err(error) if error.is_eof() && !bytes.ends_with(b"\n") => {
                 return each(Piece::Truncated("it ends inside a line"), at).map(|()| at);
@@ -73,7 +76,10 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
             if awaits_end {
                 return Err(invalid(&"another export begins before this one has ended"));
             }
-            awaits_end = true;
+            (awaits_end, has_format) = (true, true);
+        }
+        if !has_format && has_legacy_escapes(&line) {
+            line["escaped"] = Json::from(LEGACY_ESCAPES);
         }
         let end = line.get("end");
         if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
@@ -92,6 +98,9 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
     }
     if is_empty {
         return Err(format!("it is empty: it ends at byte {position}"));
+    }
+    if !has_format {
+        each(Piece::NoFormat, position)?;
     }
     if awaits_end {
         each(
@@ -187,11 +196,31 @@ fn bytes_of(json: &Json) -> Option<Vec<u8>> {
     }
 }
 
+/// Release 1286908 escaped names that are not UTF-8 without saying so, and left all others as they are.
+fn legacy_name(name: &str) -> Option<Vec<u8>> {
+    let bytes = unescape(name)?;
+    (std::str::from_utf8(&bytes).is_err() && bytes.escape_ascii().to_string() == name)
+        .then_some(bytes)
+}
+
+fn has_legacy_escapes(line: &Json) -> bool {
+    let mut names = line["value"]
+        .as_object()
+        .into_iter()
+        .flat_map(|value| value.keys());
+    line.get("escaped").is_none() && names.any(|name| legacy_name(name).is_some())
+}
+
 /// The name of a field or member.
 fn name_of(name: &str, line: &Json) -> Option<Vec<u8>> {
-    if line["escaped"] != true {
-        return Some(name.into());
+    match &line["escaped"] {
+        Json::Bool(true) => unescape(name),
+        escaped if *escaped == LEGACY_ESCAPES => legacy_name(name).or(Some(name.into())),
+        _ => Some(name.into()),
     }
+}
+
+fn unescape(name: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::new(), name.as_bytes());
     while let Some((&byte, after)) = rest.split_first() {
         let (byte, length) = match (byte, after.first()) {

@@ -19,6 +19,10 @@ pub enum Piece<'p> {
     Command(Args<'p>),
     /// The file ends too early, but what came before is usable. The text says how it ends.
     Truncated(&'p str),
+    /// The RDB file that has just ended has no checksum.
+    NoChecksum,
+    /// The JSON lines that have just ended do not state their format.
+    NoFormat,
 }
 
 impl Piece<'_> {
@@ -73,6 +77,9 @@ fn read_rdb(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         }
     }
     let position = reader.position();
+    if !reader.has_checksum() {
+        each(Piece::NoChecksum, position)?;
+    }
     let (buffered, file) = reader.into_rest();
     let rest = peek(Cursor::new(buffered).chain(file), EOF_MARK_BYTES + 1);
     let (head, rest) = rest.map_err(|error| error.to_string())?;

@@ -108,6 +108,26 @@ impl Pipeline {
         self.remote.call(args).map_err(broken)
     }
 
+    /// As [`Pipeline::call`], for several commands in one round trip.
+    ///
+    /// # Errors
+    /// As [`Pipeline::push`].
+    pub fn call_all<'w>(
+        &mut self,
+        commands: impl Iterator<Item = [&'w [u8]; 2]>,
+    ) -> Result<Vec<Answer>, String> {
+        self.finish()?;
+        let (mut requests, mut count) = (Vec::new(), 0);
+        for words in commands {
+            encode(&words, &mut requests);
+            count += 1;
+        }
+        self.remote.send(&requests).map_err(broken)?;
+        (0..count)
+            .map(|_| self.remote.answer().map_err(broken))
+            .collect()
+    }
+
     /// Sends a command, at the latest with the next [`Pipeline::call`].
     ///
     /// # Errors

@@ -40,11 +40,10 @@ pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
     }
     let pattern = loader.filter.pattern().map(str::to_string);
     let (mut progress, mut bytes) = (Progress::begin("copying", 0), 0);
-    for db in source.databases()? {
+    let wants = |db| loader.filter.wants_database(db);
+    for db in source.databases(&wants, &mut loader.pipeline.omissions)? {
         let mut scan = Scan::new(db, pattern.as_deref(), u64::MAX);
-        while loader.filter.wants_database(db)
-            && let Some(keys) = source.next_keys(&mut scan)?
-        {
+        while let Some(keys) = source.next_keys(&mut scan)? {
             for (key, found) in keys.iter().zip(source.fetch(db, &keys)?) {
                 match found {
                     Found::Absent => {}

@@ -45,6 +45,12 @@ struct Master {
     has_deadlines: bool,
 }
 
+enum Selected {
+    Yes,
+    NoSuchDatabase,
+    Refused,
+}
+
 /// The position of a scan of one database, over all masters.
 pub struct Scan<'p> {
     db: u64,
@@ -146,39 +152,48 @@ impl Servers {
         Ok(info_field(&info, "master_link_status") == Some("down"))
     }
 
-    /// The databases that may hold keys.
+    /// The databases that may hold keys and that `wants` selects. One that cannot be read is an omission.
     ///
     /// # Errors
     /// A connection's.
-    pub fn databases(&mut self) -> Result<BTreeSet<u64>, String> {
+    pub fn databases(
+        &mut self,
+        wants: &dyn Fn(u64) -> bool,
+        omissions: &mut Omissions,
+    ) -> Result<BTreeSet<u64>, String> {
         let mut databases = BTreeSet::new();
         for master in &mut self.masters {
-            let info = master.call(&["INFO", "keyspace"])?.ok();
+            let info = master.call(&["INFO", "keyspace"])?.ok().ok();
             let text = info.as_ref().map(Answer::text).unwrap_or_default();
-            let listed = text.lines().filter_map(|line| {
-                line.strip_prefix("db")?
-                    .split_once(':')?
-                    .0
-                    .parse::<u64>()
-                    .ok()
-            });
-            let listed: Vec<u64> = listed.collect();
-            for &db in &listed {
-                if !master.select(db)? {
-                    return Err(format!(
-                        "{}: database {db} has keys, but SELECT is refused",
-                        master.place
-                    ));
+            let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+            let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
+            // A follower's INFO may lag behind its reads, so the usual databases are always probed.
+            let probed = if info.is_some() {
+                DATABASES as u64
+            } else {
+                PROBED_DATABASES_MAX
+            };
+            let mut refused = Vec::new();
+            for db in (0..probed)
+                .chain(listed.range(probed..).copied())
+                .filter(|db| wants(*db))
+            {
+                match master.try_select(db)? {
+                    Selected::Yes => drop(databases.insert(db)),
+                    _ if listed.contains(&db) => refused.push(db),
+                    Selected::Refused if info.is_none() => refused.push(db),
+                    Selected::NoSuchDatabase if info.is_none() => break,
+                    _ => {}
                 }
-            }
-            databases.extend(listed);
-            // A follower's INFO may lag behind its reads.
-            let probed = info.map_or(PROBED_DATABASES_MAX, |_| DATABASES as u64);
-            for db in 0..probed {
-                if !master.select(db)? {
+                if info.is_none() && refused.len() >= DATABASES {
                     break;
                 }
-                databases.insert(db);
+            }
+            if !refused.is_empty() {
+                let (place, doubt) = (&master.place, info.map_or(", if any", |_| ""));
+                omissions.add_once(&format!(
+                    "the keys of databases {refused:?} of {place}{doubt}: SELECT is refused"
+                ));
             }
         }
         Ok(databases)
@@ -192,8 +207,9 @@ impl Servers {
         let mut libraries = BTreeMap::new();
         for master in &mut self.masters {
             let listed = master.call(&["FUNCTION", "LIST", "WITHCODE"])?;
+            // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
             if let Answer::Error(why) = &listed
-                && !why.starts_with("ERR unknown command")
+                && (master.has_deadlines || !why.starts_with("ERR unknown command"))
             {
                 omissions.add_once(&format!("the functions of {}, if any: {why}", master.place));
                 return Ok(None);
@@ -348,8 +364,11 @@ impl Master {
             has_deadlines: false,
         };
         let probe = master.call(&["PEXPIRETIME", "probe"])?.text();
-        if probe.starts_with("NOAUTH") || probe.starts_with("LOADING") {
-            return Err(format!("{}: {probe}", master.place));
+        if probe.starts_with("NOAUTH") {
+            return Err(format!(
+                "{}: {probe} (--help has the options for credentials)",
+                master.place
+            ));
         }
         // Only an error about the command counts: the key may be forbidden, or on another node.
         master.has_deadlines = !probe.to_ascii_lowercase().contains("pexpiretime");
@@ -378,16 +397,28 @@ impl Master {
         answers.map_err(|error| format!("{}: {error}", self.place))
     }
 
-    /// False if the server has no such database, or does not let this user select it.
     fn select(&mut self, db: u64) -> Result<bool, String> {
-        if db != self.db {
-            match self.call(&["SELECT", &db.to_string()])?.ok() {
-                Ok(_) => self.db = db,
-                Err(why) if why.starts_with("ERR") || why.starts_with("NOPERM") => {}
-                Err(why) => return Err(format!("{}: {why}", self.place)),
+        Ok(matches!(self.try_select(db)?, Selected::Yes))
+    }
+
+    fn try_select(&mut self, db: u64) -> Result<Selected, String> {
+        if db != self.db
+            && let Err(why) = self.call(&["SELECT", &db.to_string()])?.ok()
+        {
+            if !why.starts_with("ERR") && !why.starts_with("NOPERM") {
+                return Err(format!("{}: {why}", self.place));
             }
+            if why.contains("out of range") || why.contains("cluster mode") {
+                return Ok(Selected::NoSuchDatabase);
+            }
+            if db != 0 {
+                return Ok(Selected::Refused);
+            }
+            // A new connection is there without asking.
+            self.remote = self.place.connect(TIMEOUT)?;
         }
-        Ok(db == self.db)
+        self.db = db;
+        Ok(Selected::Yes)
     }
 
     /// `INFO` may be forbidden, and `HELLO` came with Redis 6.

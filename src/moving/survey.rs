@@ -5,10 +5,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::{Reach, resolve, runs_script};
 use crate::limits::DATABASES;
-use crate::rdb::Item;
+use crate::rdb::{Item, read_value};
 use crate::resp::{Args, parse_int};
+use crate::value::EncodingLimits;
 
 use super::input::Input;
+use super::loader::damaged;
 use super::pieces::{Piece, each_piece};
 use super::progress::Progress;
 
@@ -48,6 +50,7 @@ impl Survey {
                 return Err(format!("{truncation}, and it is not the last file"));
             }
             survey.db = 0;
+            let mut has_checksum = true;
             survey.bytes += each_piece(input, &mut |piece, at| {
                 pieces += u64::from(piece.is_counted());
                 progress.tell(pieces, survey.bytes + at);
@@ -59,6 +62,8 @@ impl Survey {
                         survey.aux.push((name.to_vec(), value.to_vec()));
                     }
                     Piece::Item(..) => survey.has_snapshot = true,
+                    Piece::NoChecksum => has_checksum = false,
+                    Piece::NoFormat => {}
                     Piece::Command(args) => survey.note(args),
                     Piece::Truncated(how) => {
                         survey.truncation = Some(format!("{input}: truncated at byte {at}: {how}"));
@@ -66,6 +71,9 @@ impl Survey {
                 }
                 Ok(())
             })?;
+            if !has_checksum {
+                decode_values(input)?;
+            }
         }
         progress.end(pieces, survey.bytes);
         Ok(survey)
@@ -120,4 +128,16 @@ impl Survey {
             .position(|origin| *origin == Some(db as usize))
             .map(|db| db as u64)
     }
+}
+
+/// Finds what damage can be found without a checksum.
+fn decode_values(input: &Input) -> Result<u64, String> {
+    each_piece(input, &mut |piece, at| match piece {
+        Piece::Item(Item::Entry(entry), dialect) => {
+            let value = read_value(entry.content, dialect, &EncodingLimits::default());
+            let invalid = || format!("{input}: at byte {at}: {}", damaged(entry.db, entry.key));
+            value.map(drop).ok_or_else(invalid)
+        }
+        _ => Ok(()),
+    })
 }

@@ -1,4 +1,4 @@
-//! `quorate verify`: whether a file is intact, and whether `import` could take all of it.
+//! `quorate verify`: whether a file is intact, and holds only what quorate has.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,8 +18,8 @@ use super::status::{Failure, Omissions};
 const USAGE: &str = "\
 usage: quorate verify FILE
 
-Reads a backup, or any file that `quorate import` takes, to its end: checksums, and every value. Names what
-quorate could not load.";
+Reads a backup, or any file that `quorate import` takes, to its end: checksums, and every value. Names the
+types, commands and databases that quorate does not have. It runs no command and compiles no function.";
 
 pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 1, &[], &[], USAGE)?;
@@ -63,7 +63,7 @@ fn check(
             Ok(None)
         }
         Piece::Item(Item::Library(_), _) => Ok(Some("library of functions")),
-        Piece::Item(..) => Ok(None),
+        Piece::Item(..) | Piece::NoChecksum | Piece::NoFormat => Ok(None),
         Piece::Command(args) => {
             if args.is(0, "select") {
                 *db = args

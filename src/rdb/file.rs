@@ -101,6 +101,7 @@ pub struct FileReader<R> {
     templates: HashMap<u64, Vec<Vec<u8>>>,
     template_bytes: usize,
     is_through: bool,
+    has_checksum: bool,
 }
 
 impl<R: Read> FileReader<R> {
@@ -140,6 +141,7 @@ impl<R: Read> FileReader<R> {
             templates: HashMap::new(),
             template_bytes: 0,
             is_through: false,
+            has_checksum: false,
         })
     }
 
@@ -150,6 +152,11 @@ impl<R: Read> FileReader<R> {
     /// Whose numbers of kinds the contents have.
     pub fn dialect(&self) -> Dialect {
         self.dialect
+    }
+
+    /// Whether the file has ended, and with a checksum.
+    pub fn has_checksum(&self) -> bool {
+        self.has_checksum
     }
 
     /// How many bytes were read.
@@ -245,6 +252,7 @@ impl<R: Read> FileReader<R> {
         }
         let found = self.source.checksum();
         let written = u64::from_le_bytes(self.source.array()?);
+        self.has_checksum = written != 0;
         match written {
             0 => Ok(()),
             _ if written == found => Ok(()),

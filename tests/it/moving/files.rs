@@ -102,8 +102,9 @@ fn an_import_that_broke_off_goes_on() {
 }
 
 #[test]
-fn an_import_starts_over_if_the_target_lost_keys_since_the_break() {
-    assert!(import_after_a_break("FLUSHALL").contains("starting over"));
+fn an_import_starts_over_if_the_target_has_changed_since_the_break() {
+    let overwrite = "EVAL for\tn=0,79\tdo\tredis.call('set','text:'..n,1)end 0";
+    assert!(import_after_a_break(overwrite).contains("starting over"));
 }
 
 /// The output of the second attempt, which must complete the data.
@@ -129,7 +130,8 @@ fn import_after_a_break(between: &str) -> String {
     let import = ["import", text(&file), "--to", &ours];
     let broken = quorate(&import).expect_refusal();
     assert!(broken.contains("goes on where it was"), "{broken}");
-    server.wire().run(between);
+    let words: Vec<&str> = between.split(' ').collect();
+    assert!(!server.wire().call(&words).is_error(""));
     let said = quorate(&import).expect_done();
     expect_same(redis.port(), server.port());
     said

@@ -321,6 +321,14 @@ fn a_truncated_aof_is_imported_only_on_request() {
 }
 
 #[test]
+fn a_damaged_file_without_a_checksum_is_refused_whole() {
+    let mut target = Target::start(&[]);
+    let rdb = b"REDIS0009\0\x01k\x01v\x10\x01x\x03abc\xff\0\0\0\0\0\0\0\0";
+    assert!(target.import(rdb, &[]).expect_refusal().contains("'x'"));
+    target.wire.expect(&[("DBSIZE", ":0")]);
+}
+
+#[test]
 fn a_manifest_names_the_files_of_an_aof() {
     let mut target = Target::start(&[]);
     let options = [
@@ -419,6 +427,16 @@ fn json_lines_keep_everything() {
         from.wire.run("XINFO STREAM s FULL"),
         to.wire.run("XINFO STREAM s FULL")
     );
+
+    // As release 1286908 writes the fields 0xFF and `\n`.
+    let old = br#"{"db":0,"key":"old","type":"hash","value":{"\\xff":"1","\\n":"2"}}"#;
+    assert!(
+        to.import(old, &[])
+            .expect_done()
+            .contains("does not state its format")
+    );
+    let fields = to.wire.call(&[&b"HMGET"[..], b"old", b"\xff", b"\\n"]);
+    assert_eq!(crate::kit::shown(&fields), "[1 2]");
 
     to.wire.run("FLUSHALL");
     let valid = r#"{"key":"k","type":"list","value":["a"]}"#;

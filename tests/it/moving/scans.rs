@@ -145,3 +145,35 @@ fn all_masters_of_a_cluster_are_copied_and_compared() {
             .contains("'foo'")
     );
 }
+
+#[test]
+fn what_a_user_may_not_see_is_not_taken_for_absent() {
+    let home = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(home.path(), &["--rename-command", "FUNCTION", ""]);
+    Wire::connect(redis.port()).expect(&[
+        ("SET zero 1", "OK"),
+        ("SELECT 3", "OK"),
+        ("SET three 1", "OK"),
+        ("ACL SETUSER reader on >pw ~* +@read", "OK"),
+        ("ACL SETUSER some on >pw ~* +@read +select|3", "OK"),
+        ("ACL SETUSER blind on >pw ~* +@read -scan", "OK"),
+    ]);
+    let server = Server::start(1, &[]);
+    let to = format!("127.0.0.1:{}", server.port());
+    let url = |user: &str| format!("redis://{user}:pw@127.0.0.1:{}", redis.port());
+    let said = quorate(&["import", &url("reader"), "--to", &to]).expect_incomplete();
+    assert!(
+        said.contains("databases [1, 2, 3,") && said.contains("the functions of"),
+        "{said}"
+    );
+    let said = quorate(&["compare", &url("reader"), &to]).expect_incomplete();
+    assert!(said.contains("SELECT is refused"), "{said}");
+    server.wire().run("FLUSHALL");
+    let said = quorate(&["import", &url("some"), "--to", &to]).expect_incomplete();
+    assert!(said.contains("2 keys imported"), "{said}");
+
+    let data = home.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    quorate(&["import", &url("blind"), "--dir", text(&data)]).expect_refusal();
+    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
+}
