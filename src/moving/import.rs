@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::backup::Metadata;
 use crate::config::Durability;
@@ -42,8 +42,6 @@ Each key replaces the one of its name; other keys are not touched. An AOF counts
 
 /// How long the target may be silent: a large value takes its time.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The auxiliary fields of an RDB file: name and value.
 pub type AuxFields = [(Vec<u8>, Vec<u8>)];
@@ -241,17 +239,17 @@ fn load_files(
 ) -> Result<(), String> {
     let mut replay = Replay::new()?;
     let mut progress = Progress::begin("importing", survey.bytes);
-    let (mut pieces, mut before, mut noted) = (0u64, 0, Instant::now());
+    let (mut pieces, mut before, mut confirmed) = (0u64, 0, 0);
     for input in inputs {
         replay.begin_file();
         before += each_piece(input, &mut |piece, at| {
             pieces += u64::from(piece.is_counted());
             progress.tell(pieces, before + at);
             if let Some(bookmark) = bookmark
-                && noted.elapsed() > BOOKMARK_INTERVAL
+                && loader.pipeline.confirmed != confirmed
             {
-                noted = Instant::now();
-                bookmark.write(loader.pipeline.confirmed);
+                confirmed = loader.pipeline.confirmed;
+                bookmark.write(confirmed);
             }
             match piece {
                 Piece::Item(Item::Entry(entry), dialect) => {

@@ -57,7 +57,9 @@ impl JsonWriter {
 fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), String> {
     let value = read_value(entry.content, dialect, &EncodingLimits::default());
     let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
-    put(out, &format!("\"db\":{},\"key\":", entry.db));
+    put(out, "\"db\":");
+    put(out, itoa::Buffer::new().format(entry.db));
+    put(out, ",\"key\":");
     text(entry.key, out);
     put(out, ",\"type\":");
     text(value.type_name().as_bytes(), out);
@@ -86,6 +88,12 @@ fn put(out: &mut Vec<u8>, text: &str) {
 }
 
 fn text(bytes: &[u8], out: &mut Vec<u8>) {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+    if bytes.iter().all(is_plain) {
+        out.push(b'"');
+        out.extend_from_slice(bytes);
+        return out.push(b'"');
+    }
     let Ok(text) = std::str::from_utf8(bytes) else {
         put(out, "{\"hex\":\"");
         bytes

@@ -87,6 +87,12 @@ impl Loader {
         if entry.continues {
             return self.append(entry.key, at_ms, &value()?);
         }
+        // A short string needs no decoding: its first byte is its length.
+        if let [STRING, length @ ..64, text @ ..] = entry.content
+            && usize::from(*length) == text.len()
+        {
+            return self.set(entry.key, at_ms, text);
+        }
         if entry.content.first() == Some(&STRING)
             && let Value::String(text) = value()?
         {
