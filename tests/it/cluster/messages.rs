@@ -92,7 +92,10 @@ fn messages_outlive_a_leader() {
     eventually("the node that came back hears", || {
         publisher.ask("PUBLISH news 3") == integer(2)
     });
-    assert_eq!(text_of(&back.reply().unwrap()), "3");
+    // What was queued for the node while it was down may arrive after the subscription.
+    let mut heard = std::iter::repeat_with(|| text_of(&back.reply().unwrap()));
+    let first_new = heard.find(|text| text != "1" && text != "2");
+    assert_eq!(first_new.unwrap(), "3");
 }
 
 /// A node that stands still is waited for once, for a bounded time, and gets what waits when it goes on.
