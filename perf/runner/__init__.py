@@ -6,7 +6,8 @@ servers          how each server is started on its core, loaded with keys and en
 loads            one run of one load against one server: quorate-perf or redis-benchmark
 cells            the table of what is measured, with the speed to reach
 session          rounds of alternating runs, kept out of noisy windows
-record           the dated record: Markdown to read, JSON to compute with
+record           the record of a run: Markdown to read, JSON to compute with
+results          where it is kept, until the next run replaces it
 
 resp             a word with a Redis-protocol server
 clusters         how clusters are started on loopback, and which of their nodes leads

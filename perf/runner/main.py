@@ -10,7 +10,7 @@ import traceback
 from pathlib import Path
 
 from . import cells, cluster_cells, cluster_record, cluster_session, clusters, loads, machine
-from . import record, servers, session
+from . import record, results, servers, session
 
 PERF = Path(__file__).resolve().parents[1]
 ROOT = PERF.parent
@@ -62,7 +62,7 @@ def add_common(add):
     add("--server-core", type=int, default=0)
     add("--load-core", type=int, default=1)
     add("--scratch", default="/tmp", help="where data directories are made")
-    add("--name", default="", help="record is records/YYYY-MM-DD-NAME")
+    add("--name", default="", help="the result replaces perf/results/NAME.md")
     add("--no-record", action="store_true", help="print the record instead of keeping it")
 
 
@@ -179,7 +179,7 @@ def report(options, arguments, programs, running, stopped):
     if options.no_record:
         print(text_of(name, facts, running, *base))
     else:
-        print(write(records(), name, facts, running, *base))
+        print(write(results.directory(), name, facts, running, *base))
 
 
 def facts_of(options, programs, told, command, stopped):
@@ -206,13 +206,7 @@ def shared_pinning(options):
 
 
 def record_name(options, own_name):
-    return f"{datetime.date.today()}-{options.name or own_name}"
-
-
-def records():
-    directory = PERF / "records"
-    directory.mkdir(exist_ok=True)
-    return directory
+    return options.name or own_name
 
 
 def program(name, options):

@@ -10,11 +10,11 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import date
 from pathlib import Path
 from typing import Optional
 
 from . import machine, resp, servers
+from .results import directory as results_directory
 
 PERF = Path(__file__).resolve().parent.parent
 
@@ -204,7 +204,7 @@ def main(words):
             f"{options.strings:,} strings, {options.collections:,} of each collection, keys of 16 bytes, "
             f"one core. {machine.describe()['cpu']}.\n\n{versions}\n"
         )
-        record = PERF / "records" / f"{date.today()}-memory.md"
+        record = results_directory() / "memory.md"
         record.write_text(f"# Memory per key\n\n{text}\n\n{about}", encoding="utf-8")
         print(f"written: {record}", file=sys.stderr)
     return 0

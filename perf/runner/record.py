@@ -1,4 +1,4 @@
-"""The dated record: Markdown to read, JSON to compute with."""
+"""The record of a run: Markdown to read, JSON to compute with."""
 
 import json
 import statistics

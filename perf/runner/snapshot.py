@@ -10,7 +10,7 @@ import sys
 import time
 from dataclasses import dataclass, field
 
-from . import clusters, machine, main as perf_run, record, resp, servers
+from . import clusters, machine, main as perf_run, record, resp, results, servers
 from .cluster_cells import Q3
 from .cluster_session import FAILURES
 from .session import Session
@@ -54,7 +54,7 @@ def main(arguments):
             return
         rounds = [vars(each) for each in running.results]
         raw = {"facts": facts, "started": running.started_lines, "rounds": rounds}
-        print(record.write_both(perf_run.records(), name, text, raw))
+        print(record.write_both(results.directory(), name, text, raw))
 
     return perf_run.carry_out(
         "perf/snapshot", options, ["quorate"], make, range(options.pairs), put

@@ -198,8 +198,10 @@ class Record(unittest.TestCase):
         program = servers.Program("quorate", "quorate 1", Path("/nonexistent"), None)
         with tempfile.TemporaryDirectory() as directory, mock.patch.multiple(
             perf_run, program=lambda *_given: program, build_generator=str, signal=mock.DEFAULT,
-            records=lambda: Path(directory), check_cpus=mock.DEFAULT,
-        ), mock.patch.object(SnapshotSession, "measure", measure):
+            check_cpus=mock.DEFAULT,
+        ), mock.patch.object(SnapshotSession, "measure", measure), mock.patch.object(
+            snapshot.results, "DIRECTORY", Path(directory)
+        ):
             said = contextlib.redirect_stdout(io.StringIO())
             with said as printed, contextlib.redirect_stderr(io.StringIO()):
                 self.assertEqual(snapshot.main(["--rounds", "3", "--name", "x"]), 1)

@@ -9,13 +9,12 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from datetime import date
 from pathlib import Path
 
 from . import machine, servers
 from .loads import parse_benchmark
+from .results import directory as results_directory
 
-PERF = Path(__file__).resolve().parent.parent
 TESTS = ("get", "set")
 
 
@@ -112,7 +111,7 @@ def main(words):
             f"CPU of the server for a request, medians of {options.rounds} rounds, `redis-benchmark --tls -c 50`, "
             f"server on one core and load on the other. {machine.describe()['cpu']}.\n\n" + "\n".join(versions)
         )
-        record = PERF / "records" / f"{date.today()}-tls.md"
+        record = results_directory() / "tls.md"
         record.write_text(f"# Requests under TLS\n\n{text}\n\n{about}\n", encoding="utf-8")
         print(f"written: {record}", file=sys.stderr)
     return 0
