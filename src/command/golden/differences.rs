@@ -1,6 +1,6 @@
 //! Known differences from a reference server, read from `tests/differences/`.
 //!
-//! `docs/testing.md` has the format.
+//! `docs/internals/testing.md` has the format.
 
 use std::path::Path;
 
