@@ -2,7 +2,7 @@
 # first, `cluster-secret ..` and `requirepass ..` on two lines:
 #   kubectl create secret generic quorate --from-file=quorate.conf
 #
-# Prometheus finds /metrics at the port `http`, as a user with a password: the README says how.
+# Prometheus finds /metrics at the port `http`, as a user with a password: see docs/operations.md.
 #
 # io_uring has to be allowed: by a seccomp profile of your own that allows io_uring_*, or by Unconfined as here.
 apiVersion: v1

@@ -44,7 +44,9 @@ def write_examples(commit: str, out: Path) -> None:
             examples[name] = source
         else:
             examples |= {f"{name}_{at}": code for at, code in enumerate(doc_examples(source))}
-    for at, code in enumerate(re.findall(r"(?s)```rust\n(.*?)```", git("show", f"{commit}:README.md"))):
+    pages = git("ls-tree", "--name-only", commit, "README.md", "docs/embedding.md").split()
+    manual = "".join(git("show", f"{commit}:{page}") for page in pages)
+    for at, code in enumerate(re.findall(r"(?s)```rust\n(.*?)```", manual)):
         signature = "async fn run() -> Result<(), Box<dyn std::error::Error>>"
         examples[f"readme_{at}"] = f"{signature} {{\n{code}Ok(())\n}}\n"
     exports = re.findall(r"pub use \w+::([^;]*);", git("show", f"{commit}:src/lib.rs"))

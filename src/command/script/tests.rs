@@ -177,7 +177,7 @@ fn what_redis_allows_is_allowed_or_listed() {
         }
     }
     assert_eq!((unlisted, unused), (vec![], vec![]));
-    let manual = include_str!("../../../docs/scripts.md");
+    let manual = include_str!("../../../docs/scripting.md");
     for name in REFUSED {
         let name = name.replace('|', " ").trim().to_uppercase();
         assert!(

@@ -100,7 +100,7 @@ fn a_survivor_begins_a_new_cluster() {
     assert!(refused.is_error("ERR "), "{refused:?}");
 }
 
-/// One that kept its data, and one that lost them, each by the line that the README gives.
+/// One that kept its data, and one that lost them, each by the line that `docs/recovery.md` gives.
 #[test]
 fn a_removed_node_comes_back() {
     let mut cluster = Cluster::of_three(&[]);
