@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::Criterion;
-use quorate::keyspace::{Gate, Keyspace, Outlet};
+use quorate::keyspace::{ChangeSink, Keyspace, WriteHandle};
 
 /// Keys that stay in the second-level cache, and keys that do not fit any.
 const COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];
@@ -34,10 +34,11 @@ fn scattered(count: usize) -> impl FnMut() -> usize {
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("keyspace");
     for (name, count) in COUNTS {
-        let (mut keyspace, mut outlet) = (Keyspace::new(1), Outlet::default());
+        let (mut keyspace, mut outlet) = (Keyspace::new(1), ChangeSink::default());
         let database = keyspace.db_mut(0);
         for number in 0..count {
-            Gate::new(database, &mut outlet, 0, NOW_MS, 1).set_string(&key(number), &[b'v'; 32]);
+            WriteHandle::new(database, &mut outlet, 0, NOW_MS, 1)
+                .set_string(&key(number), &[b'v'; 32]);
         }
         let mut next = scattered(count);
         group.bench_function(format!("get, {name}"), |bencher| {
@@ -61,13 +62,13 @@ pub fn measure(criterion: &mut Criterion) {
         });
         group.bench_function(format!("set, {name}"), |bencher| {
             bencher.iter(|| {
-                let mut gate = Gate::new(database, &mut outlet, 0, NOW_MS, 2);
+                let mut gate = WriteHandle::new(database, &mut outlet, 0, NOW_MS, 2);
                 gate.set_string(&key(next()), &[b'w'; 32]);
             });
         });
         group.bench_function(format!("set and remove, {name}"), |bencher| {
             bencher.iter(|| {
-                let mut gate = Gate::new(database, &mut outlet, 0, NOW_MS, 2);
+                let mut gate = WriteHandle::new(database, &mut outlet, 0, NOW_MS, 2);
                 gate.set_string(b"another", &[b'w'; 32]);
                 black_box(gate.remove(b"another"))
             });

@@ -156,6 +156,7 @@ pub mod compat;
 pub mod error;
 mod escape;
 pub mod glob;
+pub mod layout;
 pub mod limits;
 pub mod slot;
 
@@ -167,36 +168,39 @@ pub mod metrics;
 pub mod resp;
 pub mod rt;
 
-pub mod catalog;
 pub mod changes;
-pub mod checkpoint;
 pub mod log;
 pub mod lua;
+pub mod session;
+pub mod tls;
 pub mod value;
 
+pub mod catalog;
+pub mod checkpoint;
 pub mod discovery;
 pub mod keyspace;
 pub mod rdb;
-pub mod remote;
-pub mod session;
-pub mod tls;
+pub mod resp_client;
 
-pub mod backup;
+pub mod backup_store;
 pub mod command;
 pub mod raft;
 
+pub mod client;
 pub mod eventual;
+pub mod psync;
+pub mod pubsub;
 pub mod shard;
+pub mod tracking;
 
 pub mod node;
-
-pub mod follow;
+pub mod replicaof;
 pub mod server;
 
 pub mod embed;
 
 pub mod http;
-pub mod moving;
+pub mod tools;
 
 #[doc(inline)]
 pub use changes::{Change, ChangeSet, Gone};

@@ -12,11 +12,12 @@ use quorate::database;
 use quorate::embed::{self, Parts};
 use quorate::error::Fatal;
 use quorate::http;
-use quorate::moving;
-use quorate::node::{self, Layout};
+use quorate::layout::Layout;
+use quorate::node;
 use quorate::rt::{Counted, Upkeep, descriptors_max};
 use quorate::server::{Listening, Service};
 use quorate::tls::Handshakes;
+use quorate::tools;
 
 /// Percent of a page up to which it counts as sparse.
 const SPARSE: usize = 80;
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
     };
     upkeep.begin();
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(code) = moving::run(&args) {
+    if let Some(code) = tools::run(&args) {
         return code;
     }
     let config = match Config::from_args_and_rename(&args, command::rename) {

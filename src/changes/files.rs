@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ_BYTES};
 
-use super::follower::Cursor;
-use super::join::Joined;
-use super::pen::WHOLE;
+use super::buffer::WHOLE;
+use super::consumer::Cursor;
+use super::merge::Joined;
 use super::{Change, ChangeSet, Gone};
 
 /// What each file begins with.

@@ -29,17 +29,17 @@
 //! - No core waits for this thread. What it cannot take up in time is missing, for everybody alike, and that is said.
 //! - Whoever reads slowly costs nothing: he reads files.
 //!
-//! Not done here: what changes are called (`node/core/notices.rs`), and who may see them (`http/`).
+//! Not done here: what changes are called (`pubsub/notifications.rs`), and who may see them (`http/`).
 
+mod buffer;
+mod consumer;
 mod files;
-mod follower;
-mod join;
-mod keeper;
-mod pen;
+mod merge;
+mod writer;
 
-pub use follower::{Answer, Cursor, Follower};
-pub use keeper::Keeper;
-pub use pen::Pen;
+pub use buffer::ChangeBuffer;
+pub use consumer::{Answer, Consumer, Cursor};
+pub use writer::FeedWriter;
 
 use std::fmt;
 

@@ -14,10 +14,10 @@ use crate::error::Fatal;
 use crate::limits::CHECKPOINT_EXPORT_PIECES;
 use crate::rt::Crossing;
 
+use super::database::CheckpointDb;
 use super::load::read;
 use super::meta::CheckpointMeta;
 use super::piece::Cutter;
-use super::shelf::Shelf;
 use super::store::Store;
 
 /// The content of one checkpoint, piece by piece. It stays that checkpoint's however long it is
@@ -31,7 +31,7 @@ pub struct Export {
 }
 
 struct Reading {
-    shelf: Arc<Shelf>,
+    checkpoint_db: Arc<CheckpointDb>,
     meta: CheckpointMeta,
     images: Vec<fjall::Keyspace>,
 }
@@ -56,9 +56,9 @@ impl Store {
     /// The newest checkpoint with its content. Does not block. `None` when there is none, or when
     /// the storage engine failed and was not opened since.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
-        let (meta, images) = self.shelf().pinned()?;
+        let (meta, images) = self.checkpoint_db().pinned()?;
         let start = Reading {
-            shelf: self.shelf().clone(),
+            checkpoint_db: self.checkpoint_db().clone(),
             meta: meta.clone(),
             images,
         };
@@ -77,9 +77,9 @@ pub struct Walk(Reading);
 impl Store {
     /// The newest checkpoint's content. Does not block. `None` as for [`Store::export`].
     pub fn walk(&self) -> Option<Walk> {
-        let (meta, images) = self.shelf().pinned()?;
+        let (meta, images) = self.checkpoint_db().pinned()?;
         Some(Walk(Reading {
-            shelf: self.shelf().clone(),
+            checkpoint_db: self.checkpoint_db().clone(),
             meta,
             images,
         }))
@@ -98,7 +98,7 @@ impl Walk {
     /// As [`Store::load`], the sink's own included.
     pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
         let Reading {
-            shelf,
+            checkpoint_db,
             meta,
             images,
         } = self.0;
@@ -110,7 +110,7 @@ impl Walk {
                 sink(chunk)
             }
         };
-        read(&shelf, &meta, &images, 1, take, |_, _| {})
+        read(&checkpoint_db, &meta, &images, 1, take, |_, _| {})
     }
 }
 
@@ -173,7 +173,14 @@ impl Reading {
                 pieces.try_for_each(|piece| pipe.put(piece))
             }
         };
-        read(&self.shelf, &self.meta, &self.images, 1, sink, |_, _| {})?;
+        read(
+            &self.checkpoint_db,
+            &self.meta,
+            &self.images,
+            1,
+            sink,
+            |_, _| {},
+        )?;
         pipe.put(cut().end())
     }
 }

@@ -178,13 +178,13 @@ fn one_checkpoint_is_written_at_a_time_whoever_it_is_from() {
 }
 
 /// What a shard of a running node takes, until it is told the end.
-fn take_part(supply: &Supply, shard: usize, keyspace: &mut Keyspace) -> Supplied {
+fn take_part(supply: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPart {
     loop {
         match supply.take(shard) {
-            Supplied::Chunk(chunk) => {
+            SnapshotPart::Chunk(chunk) => {
                 keyspace.install_chunk(&chunk).unwrap();
             }
-            Supplied::NotYet => wait(supply.ready(shard)),
+            SnapshotPart::NotYet => wait(supply.ready(shard)),
             end => return end,
         }
     }
@@ -209,7 +209,7 @@ fn shards_are_supplied_together() {
                 scope.spawn(move || {
                     assert!(matches!(
                         take_part(&supply, shard, keyspace),
-                        Supplied::Whole
+                        SnapshotPart::Whole
                     ));
                     assert!(
                         over.load(Ordering::SeqCst),
@@ -221,12 +221,12 @@ fn shards_are_supplied_together() {
             wait(supply.ready(shards - 1));
             assert!(matches!(
                 supply.take(shards - 1),
-                Supplied::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
+                SnapshotPart::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
             ));
             over.store(true, Ordering::SeqCst);
             assert!(matches!(
                 take_part(&supply, shards - 1, last),
-                Supplied::Whole
+                SnapshotPart::Whole
             ));
         });
         wait(supply.whole()).unwrap();
@@ -248,7 +248,7 @@ fn a_supply_that_fails_fails_for_every_shard() {
     let supply = store.supply(2).unwrap();
     let mut keyspace = Keyspace::new(1);
     supply.fail("shard 1 cannot".into());
-    let Supplied::Failed(why) = take_part(&supply, 0, &mut keyspace) else {
+    let SnapshotPart::Failed(why) = take_part(&supply, 0, &mut keyspace) else {
         panic!("told to go on");
     };
     assert_eq!(why, "shard 1 cannot");

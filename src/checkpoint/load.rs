@@ -11,10 +11,10 @@ use crate::slot::{shard_of, slots_of};
 use crate::value::ImageError;
 use crate::value::chunk::{Record, begin_chunk};
 
+use super::database::CheckpointDb;
 use super::merge::{Fault, FaultKind, Floors, Merge};
 use super::meta::{CheckpointMeta, image_name};
 use super::row::{OTHER_SLOT, RowReader, Tally};
-use super::shelf::Shelf;
 use super::store::Store;
 
 /// Entries between two calls of a load's `progress`, of one thread.
@@ -22,7 +22,7 @@ const PROGRESS_ENTRIES: u64 = 65_536;
 
 /// What all threads of a load share.
 struct Load<'l> {
-    shelf: &'l Shelf,
+    checkpoint_db: &'l CheckpointDb,
     meta: &'l CheckpointMeta,
     /// Of each layer.
     images: &'l [Keyspace],
@@ -55,17 +55,17 @@ impl Store {
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
     {
-        let Some((meta, images)) = self.shelf().images()? else {
+        let Some((meta, images)) = self.checkpoint_db().images()? else {
             return Ok(None);
         };
-        read(self.shelf(), &meta, &images, shards, sink, progress)?;
+        read(self.checkpoint_db(), &meta, &images, shards, sink, progress)?;
         Ok(Some(meta))
     }
 }
 
 /// Reads an image and checks that it is whole, see [`Store::load`].
 pub(super) fn read<S>(
-    shelf: &Shelf,
+    checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
     images: &[Keyspace],
     shards: usize,
@@ -76,7 +76,7 @@ where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
     let load = Load {
-        shelf,
+        checkpoint_db,
         meta,
         images,
         floors: Floors::new(&meta.layers),
@@ -90,7 +90,7 @@ where
     let results: Vec<Result<Vec<Tally>, Fatal>> = std::thread::scope(|scope| {
         let (load, sink) = (&load, &sink);
         let handles: Vec<_> = (0..threads.min(shards))
-            .map(|_| scope.spawn(move || database::guarded(shelf.dir(), || load.run(sink))))
+            .map(|_| scope.spawn(move || database::guarded(checkpoint_db.dir(), || load.run(sink))))
             .collect();
         let joined = handles.into_iter().map(|handle| handle.join());
         joined
@@ -244,7 +244,7 @@ impl Load<'_> {
             FaultKind::Damaged(why) => return self.damaged(fault.layer, &fault.row, &why),
             FaultKind::Unreadable(error) => error,
         };
-        match self.shelf.fatal(error) {
+        match self.checkpoint_db.fatal(error) {
             Fatal::Corrupt { what } => Fatal::Corrupt {
                 what: format!(
                     "{what} ({}, behind row {})",

@@ -14,9 +14,9 @@ use crate::limits::CHECKPOINT_READ_BYTES;
 use crate::value::Digest;
 use crate::value::chunk::{ChunkReader, Record, begin_chunk};
 
+use super::database::{MANIFEST, NEWEST, image_options, outrun, settle};
 use super::meta::{CheckpointMeta, Origin, image_name};
-use super::press::{Press, Pressed};
-use super::shelf::{MANIFEST, NEWEST, image_options, outrun, settle};
+use super::run_writer::{RunWriter, WrittenRuns};
 
 /// Does nothing unless the manifest is a legacy one. Leaves the legacy image for the next sweep. Blocks.
 pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
@@ -46,7 +46,12 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     let image = open(&target)?;
     failpoint("image-created");
     let digest = Digest::from_bytes(&old.digest);
-    let written = copy(dir, &open(&source)?, Press::new(&image, generation), digest)?;
+    let written = copy(
+        dir,
+        &open(&source)?,
+        RunWriter::new(&image, generation),
+        digest,
+    )?;
     failpoint("image-written");
     let meta = CheckpointMeta {
         origin: Origin {
@@ -70,9 +75,9 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
 fn copy(
     dir: &Path,
     source: &Keyspace,
-    mut writer: Press<'_>,
+    mut writer: RunWriter<'_>,
     expected: Digest,
-) -> Result<Pressed, Fatal> {
+) -> Result<WrittenRuns, Fatal> {
     let mut digest = Digest::default();
     let mut flush = |chunk: Vec<u8>| {
         let mut records = ChunkReader::new(&chunk).map_err(|why| corrupt(dir, why.0))?;

@@ -20,7 +20,7 @@
 //! shards, or a follower that takes over a range of slots, reads what it needs side by side.
 //!
 //! A checkpoint also comes from another node: an [`Export`] there, piece by piece (`piece.rs`), into
-//! an [`Import`] here, which writes an image like any other, and a [`Supply`] that hands it to the
+//! an [`Import`] here, which writes an image like any other, and a [`SnapshotReader`] that hands it to the
 //! shards of the running node.
 //!
 //! Invariants
@@ -38,6 +38,8 @@
 //! next base comes from the shards, which have it in memory.
 
 #[cfg(not(feature = "sim"))]
+mod database;
+#[cfg(not(feature = "sim"))]
 mod export;
 #[cfg(not(feature = "sim"))]
 mod import;
@@ -51,20 +53,18 @@ mod meta;
 mod migration;
 #[cfg(not(feature = "sim"))]
 mod piece;
-#[cfg(not(feature = "sim"))]
-mod press;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod queue;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod row;
 #[cfg(not(feature = "sim"))]
-mod shelf;
+mod run_writer;
 #[cfg(feature = "sim")]
 mod simulated;
 #[cfg(not(feature = "sim"))]
-mod store;
+mod snapshot_reader;
 #[cfg(not(feature = "sim"))]
-mod supply;
+mod store;
 #[cfg(not(feature = "sim"))]
 mod writer;
 
@@ -75,11 +75,13 @@ pub use import::Import;
 pub use meta::{CheckpointMeta, Origin};
 pub use queue::Refused;
 #[cfg(feature = "sim")]
-pub use simulated::{Export, Feeder, Import, Shelf, Store, Supplied, Supply, Walk, Writer};
+pub use simulated::{
+    CheckpointDb, Export, Feeder, Import, SnapshotPart, SnapshotReader, Store, Walk, Writer,
+};
+#[cfg(not(feature = "sim"))]
+pub use snapshot_reader::{SnapshotPart, SnapshotReader};
 #[cfg(not(feature = "sim"))]
 pub use store::Store;
-#[cfg(not(feature = "sim"))]
-pub use supply::{Supplied, Supply};
 #[cfg(not(feature = "sim"))]
 pub use writer::{Feeder, Writer};
 

@@ -1,7 +1,7 @@
 //! Checkpoints in a simulation: as the [`Store`] on a disk, in memory, with a disk's delays and
 //! without threads.
 //!
-//! What stands in a [`Shelf`] is durable; what was begun and not completed is gone with the process.
+//! What stands in a [`CheckpointDb`] is durable; what was begun and not completed is gone with the process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,21 +16,22 @@ use bytes::Bytes;
 use futures::future::poll_fn;
 use futures::stream::{Stream, StreamExt};
 
-use super::meta::{CheckpointMeta, Layer, Origin};
-use super::queue::Refused;
 use crate::error::Fatal;
 use crate::rt::sim::{self, storage::Device};
 use crate::slot::{shard_of, slot_of};
 use crate::value::Digest;
 use crate::value::chunk::{ChunkReader, Kept, Record, begin_chunk};
 
+use super::meta::{CheckpointMeta, Layer, Origin};
+use super::queue::Refused;
+
 /// The disk of a node's checkpoints, which outlives its processes.
 #[derive(Default)]
-pub struct Shelf(Mutex<Option<(CheckpointMeta, Vec<Bytes>)>>);
+pub struct CheckpointDb(Mutex<Option<(CheckpointMeta, Vec<Bytes>)>>);
 
 /// The checkpoints of one node.
 pub struct Store {
-    shelf: Arc<Shelf>,
+    checkpoint_db: Arc<CheckpointDb>,
     busy: Arc<Busy>,
 }
 
@@ -47,15 +48,15 @@ struct Sheet {
     since: Option<u64>,
     chunks: Mutex<Vec<Bytes>>,
     ended: AtomicBool,
-    shelf: Arc<Shelf>,
+    checkpoint_db: Arc<CheckpointDb>,
     busy: Arc<Busy>,
 }
 
 impl Sheet {
     /// Puts the checkpoint in the place of the one before, or on it.
     fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
-        let mut shelf = locked(&self.shelf.0);
-        let below = shelf.as_ref();
+        let mut checkpoint_db = locked(&self.checkpoint_db.0);
+        let below = checkpoint_db.as_ref();
         let mut layer = Layer {
             generation: below.map_or(1, |(meta, _)| meta.generation + 1),
             bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
@@ -81,7 +82,7 @@ impl Sheet {
             received: self.received,
             layers,
         };
-        *shelf = Some((meta.clone(), vec![image.into_chunk().into()]));
+        *checkpoint_db = Some((meta.clone(), vec![image.into_chunk().into()]));
         Ok(meta)
     }
 }
@@ -214,9 +215,12 @@ impl Store {
     }
 
     /// The store on this disk.
-    pub fn on(shelf: Arc<Shelf>) -> Store {
+    pub fn on(checkpoint_db: Arc<CheckpointDb>) -> Store {
         let busy = Arc::default();
-        Store { shelf, busy }
+        Store {
+            checkpoint_db,
+            busy,
+        }
     }
 
     /// # Errors
@@ -230,7 +234,7 @@ impl Store {
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
     {
-        let Some((meta, chunks)) = locked(&self.shelf.0).clone() else {
+        let Some((meta, chunks)) = locked(&self.checkpoint_db.0).clone() else {
             return Ok(None);
         };
         for shard in 0..shards {
@@ -262,7 +266,7 @@ impl Store {
             since: newest.map(|newest| newest.origin.index),
             chunks: Mutex::default(),
             ended: AtomicBool::new(false),
-            shelf: self.shelf.clone(),
+            checkpoint_db: self.checkpoint_db.clone(),
             busy: self.busy.clone(),
         })))
     }
@@ -281,13 +285,13 @@ impl Store {
 
     /// The newest complete checkpoint.
     pub fn newest(&self) -> Option<CheckpointMeta> {
-        let shelf = locked(&self.shelf.0);
-        shelf.as_ref().map(|(meta, _)| meta.clone())
+        let checkpoint_db = locked(&self.checkpoint_db.0);
+        checkpoint_db.as_ref().map(|(meta, _)| meta.clone())
     }
 
     /// The newest checkpoint with its content.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
-        let (meta, chunks) = locked(&self.shelf.0).clone()?;
+        let (meta, chunks) = locked(&self.checkpoint_db.0).clone()?;
         let digest = digest_of(&chunks).ok()?;
         let mut pieces = vec![Bytes::copy_from_slice(&digest.to_bytes())];
         pieces.extend(chunks);
@@ -304,10 +308,10 @@ impl Store {
 
     /// # Errors
     /// When there is no checkpoint, or it is damaged.
-    pub fn supply(&self, shards: usize) -> io::Result<Supply> {
-        let shelf = locked(&self.shelf.0).clone();
+    pub fn supply(&self, shards: usize) -> io::Result<SnapshotReader> {
+        let checkpoint_db = locked(&self.checkpoint_db.0).clone();
         let none = || io::Error::other("there is no checkpoint to read");
-        let (_, chunks) = shelf.ok_or_else(none)?;
+        let (_, chunks) = checkpoint_db.ok_or_else(none)?;
         let part = |shard| part_of(&chunks, shard, shards).map(Some);
         let state = SupplyState {
             parts: (0..shards).map(part).collect::<io::Result<_>>()?,
@@ -315,7 +319,7 @@ impl Store {
             failed: None,
             waiting: Vec::new(),
         };
-        Ok(Supply(Mutex::new(state)))
+        Ok(SnapshotReader(Mutex::new(state)))
     }
 }
 
@@ -328,7 +332,7 @@ pub struct Walk {
 impl Store {
     /// The newest checkpoint's content.
     pub fn walk(&self) -> Option<Walk> {
-        let (meta, chunks) = locked(&self.shelf.0).clone()?;
+        let (meta, chunks) = locked(&self.checkpoint_db.0).clone()?;
         Some(Walk {
             index: meta.origin.index,
             chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
@@ -457,7 +461,7 @@ impl Feeder {
 }
 
 /// An image for the shards of a running node.
-pub struct Supply(Mutex<SupplyState>);
+pub struct SnapshotReader(Mutex<SupplyState>);
 
 struct SupplyState {
     parts: Vec<Option<Vec<u8>>>,
@@ -468,7 +472,7 @@ struct SupplyState {
 
 /// What a shard gets.
 #[derive(Debug)]
-pub enum Supplied {
+pub enum SnapshotPart {
     Chunk(Vec<u8>),
     NotYet,
     Whole,
@@ -485,21 +489,21 @@ impl SupplyState {
     }
 }
 
-impl Supply {
-    pub fn take(&self, shard: usize) -> Supplied {
+impl SnapshotReader {
+    pub fn take(&self, shard: usize) -> SnapshotPart {
         let mut state = locked(&self.0);
         if let Some(why) = &state.failed {
-            return Supplied::Failed(why.clone());
+            return SnapshotPart::Failed(why.clone());
         }
         if let Some(part) = state.parts[shard].take() {
-            return Supplied::Chunk(part);
+            return SnapshotPart::Chunk(part);
         }
         if !std::mem::replace(&mut state.through[shard], true) && state.is_whole() {
             state.wake_all();
         }
         match state.is_whole() {
-            true => Supplied::Whole,
-            false => Supplied::NotYet,
+            true => SnapshotPart::Whole,
+            false => SnapshotPart::NotYet,
         }
     }
 

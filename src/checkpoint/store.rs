@@ -16,15 +16,15 @@ use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::rt::cross_thread;
 use crate::value::Digest;
 
+use super::database::CheckpointDb;
 use super::meta::{CheckpointMeta, Origin};
-use super::press::Press;
 use super::queue::{Queue, Work};
-use super::shelf::Shelf;
+use super::run_writer::RunWriter;
 use super::writer::Writer;
 
 /// The checkpoints of one node. Any thread; one at a time is written.
 pub struct Store {
-    shelf: Arc<Shelf>,
+    checkpoint_db: Arc<CheckpointDb>,
     jobs: Option<Sender<Job>>,
     busy: Arc<Busy>,
     /// The checkpoint that is being written, if one is.
@@ -64,19 +64,19 @@ impl Store {
     /// When `dir` cannot be used or is in use, or when its manifest is damaged or names an image
     /// that is not there.
     pub fn open(dir: &Path) -> Result<Store, Fatal> {
-        let shelf = Arc::new(Shelf::open(dir)?);
-        let generation = shelf.newest().map_or(0, |meta| meta.generation);
+        let checkpoint_db = Arc::new(CheckpointDb::open(dir)?);
+        let generation = checkpoint_db.newest().map_or(0, |meta| meta.generation);
         let busy = Arc::<Busy>::default();
         let (jobs, queue) = bounded(1);
         let thread = {
-            let (shelf, busy) = (shelf.clone(), busy.clone());
+            let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
             std::thread::Builder::new()
                 .name("checkpoint".into())
-                .spawn(move || work(&shelf, generation, &queue, &busy))
+                .spawn(move || work(&checkpoint_db, generation, &queue, &busy))
                 .map_err(|error| Fatal::io("starting a thread for", dir, error))?
         };
         Ok(Store {
-            shelf,
+            checkpoint_db,
             jobs: Some(jobs),
             busy,
             current: Mutex::default(),
@@ -138,11 +138,11 @@ impl Store {
 
     /// The newest complete checkpoint.
     pub fn newest(&self) -> Option<CheckpointMeta> {
-        self.shelf.newest()
+        self.checkpoint_db.newest()
     }
 
-    pub(super) fn shelf(&self) -> &Arc<Shelf> {
-        &self.shelf
+    pub(super) fn checkpoint_db(&self) -> &Arc<CheckpointDb> {
+        &self.checkpoint_db
     }
 }
 
@@ -163,9 +163,9 @@ impl Drop for Store {
 }
 
 /// The thread: one checkpoint after the other, until the store is dropped.
-fn work(shelf: &Shelf, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
+fn work(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
     for generation in generation + 1.. {
-        let Some(job) = next_job(shelf, jobs) else {
+        let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
         };
         // Whatever happens, nobody waits for a thread that is gone.
@@ -173,25 +173,27 @@ fn work(shelf: &Shelf, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
             queue: &job.queue,
             busy,
         };
-        if let Err(error) = write(shelf, &job, generation) {
+        if let Err(error) = write(checkpoint_db, &job, generation) {
             tracing::warn!(%error, "the checkpoint could not be written; the one before stays");
             job.queue.fail(&error);
-            shelf.discard();
+            checkpoint_db.discard();
         }
-        if let Err(error) = shelf.sweep() {
+        if let Err(error) = checkpoint_db.sweep() {
             tracing::warn!(%error, "a superseded checkpoint could not be removed");
-            shelf.discard();
+            checkpoint_db.discard();
         }
     }
 }
 
 /// Waits for a job, and meanwhile reopens a database that failed: followers may need its checkpoint.
-fn next_job(shelf: &Shelf, jobs: &Receiver<Job>) -> Option<Job> {
-    while shelf.is_closed() {
+fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
+    while checkpoint_db.is_closed() {
         match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_REOPEN_MS)) {
             Ok(job) => return Some(job),
             Err(RecvTimeoutError::Disconnected) => return None,
-            Err(RecvTimeoutError::Timeout) => shelf.sweep().unwrap_or_else(|_| shelf.discard()),
+            Err(RecvTimeoutError::Timeout) => checkpoint_db
+                .sweep()
+                .unwrap_or_else(|_| checkpoint_db.discard()),
         }
     }
     jobs.recv().ok()
@@ -211,14 +213,14 @@ impl Drop for Ending<'_> {
 }
 
 /// One checkpoint, from its first chunk to its place in the manifest.
-fn write(shelf: &Shelf, job: &Job, generation: u64) -> io::Result<()> {
-    let (database, image) = shelf.create_image(generation)?;
-    let mut press = Press::new(&image, generation);
+fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
+    let (database, image) = checkpoint_db.create_image(generation)?;
+    let mut run_writer = RunWriter::new(&image, generation);
     let outcome = loop {
         match job.queue.take() {
-            Work::Chunk(chunk) => press.chunk(chunk)?,
+            Work::Chunk(chunk) => run_writer.chunk(chunk)?,
             Work::Seal(seal) => {
-                let sealed = sealed(&mut press, seal.digest);
+                let sealed = sealed(&mut run_writer, seal.digest);
                 let failure = copied(&sealed);
                 // Who does not wait any more gives the checkpoint up, too.
                 let _ = seal.outcome.send(sealed);
@@ -228,15 +230,15 @@ fn write(shelf: &Shelf, job: &Job, generation: u64) -> io::Result<()> {
             Work::Abort => return Ok(()),
         }
     };
-    let pressed = press.complete();
-    drop(press);
-    let result = pressed.and_then(|pressed| {
+    let runs_written = run_writer.complete();
+    drop(run_writer);
+    let result = runs_written.and_then(|runs_written| {
         let origin = (job.origin.clone(), job.received);
-        let mut result = shelf.publish(
+        let mut result = checkpoint_db.publish(
             (&database, &image),
             origin,
             job.queue.since(),
-            pressed.clone(),
+            runs_written.clone(),
         );
         drop((database, image));
         // Raft has accepted a received checkpoint by now: an error would stop the node until a restart.
@@ -244,7 +246,7 @@ fn write(shelf: &Shelf, job: &Job, generation: u64) -> io::Result<()> {
             tracing::error!(%error, "cannot publish the received checkpoint; retrying");
             while result.is_err() && !job.queue.is_aborted() {
                 std::thread::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS));
-                result = shelf.republish(job.origin.clone(), pressed.clone());
+                result = checkpoint_db.republish(job.origin.clone(), runs_written.clone());
             }
         }
         result
@@ -255,16 +257,16 @@ fn write(shelf: &Shelf, job: &Job, generation: u64) -> io::Result<()> {
 }
 
 /// Makes the rows durable, and refuses them where they are not what the sender had.
-fn sealed(press: &mut Press<'_>, digest: Digest) -> io::Result<()> {
-    let pressed = press.complete()?;
-    if pressed.digest == digest {
+fn sealed(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
+    let runs_written = run_writer.complete()?;
+    if runs_written.digest == digest {
         return Ok(());
     }
     let what = format!(
         "the checkpoint that was received has {} entries with digest {}; {} with {digest} were \
          announced",
-        pressed.digest.entries(),
-        pressed.digest,
+        runs_written.digest.entries(),
+        runs_written.digest,
         digest.entries()
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, what))

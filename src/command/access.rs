@@ -7,8 +7,8 @@ use crate::acl::Permission;
 use crate::catalog::version;
 use crate::resp::Args;
 
+use super::families::string::compares;
 use super::spec::Spec;
-use super::string::compares;
 
 /// What a command does to one of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -176,7 +176,7 @@ impl<'a> Census<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::resolve::tests::request;
+    use crate::command::golden::grammar::request;
 
     #[test]
     fn the_commands_are_found_in_any_case_and_place() {

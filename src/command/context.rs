@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use crate::acl::User;
 use crate::catalog::{Catalog, Change};
-use crate::keyspace::{Database, EntryMut, EntryRef, Gate, Keyspace, Outlet, StringMut, ValueMut};
+use crate::keyspace::{
+    ChangeSink, Database, EntryMut, EntryRef, Keyspace, StringMut, ValueMut, WriteHandle,
+};
 use crate::resp::Error;
 use crate::slot::{shard_of, slot_of};
 use crate::value::{StringRef, Structure, Value};
@@ -47,7 +49,7 @@ pub struct Context<'c> {
     /// Whose rights bind what a script calls; `None`: nobody's do.
     pub user: Option<Arc<User>>,
     /// What the command changes is told there.
-    pub outlet: &'c mut Outlet,
+    pub sink: &'c mut ChangeSink,
     /// The selected database.
     pub db: usize,
     /// The time of the mutation (the leader's stamp), or of the read.
@@ -98,15 +100,15 @@ impl Context<'_> {
 
     /// The gate for changes to the selected database.
     #[inline]
-    pub fn gate(&mut self) -> Gate<'_> {
+    pub fn gate(&mut self) -> WriteHandle<'_> {
         self.gate_of(self.db)
     }
 
     /// The gate for changes to database `db`.
     #[inline]
-    pub fn gate_of(&mut self, db: usize) -> Gate<'_> {
+    pub fn gate_of(&mut self, db: usize) -> WriteHandle<'_> {
         let database = self.keyspace.db_mut(db);
-        Gate::new(database, self.outlet, db, self.keys_ms, self.version).legacy(self.is_legacy)
+        WriteHandle::new(database, self.sink, db, self.keys_ms, self.version).legacy(self.is_legacy)
     }
 
     /// Whether a server has sent this that the cluster follows.

@@ -14,14 +14,14 @@ use crate::catalog::{Catalog, Undeclared, version};
 use crate::lua::{self, Input};
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 
-use super::calls::{Allowed, Calls, Inner};
 use super::context::Context;
-use super::following::READ_ONLY;
-use super::own;
-use super::script::functions::flags_of;
-use super::script::limits;
-use super::script::scripts::sha_of;
-use super::scripting::EVAL_RO;
+use super::custom;
+use super::families::script::functions::flags_of;
+use super::families::script::limits;
+use super::families::script::scripts::sha_of;
+use super::families::scripting::EVAL_RO;
+use super::replicaof::READ_ONLY;
+use super::script_calls::{Allowed, Calls, Inner};
 use super::spec::{Flags, Keys, Outcome, Reach, Spec};
 
 const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
@@ -36,7 +36,7 @@ pub fn skip_scripts_of(index: u64) {
 }
 
 /// Whether `EVAL` or `EVAL_RO` brings a script that the catalog does not have. The latter changes nothing,
-/// so somebody else has to keep it, by [`KEEP`](super::scripting::KEEP).
+/// so somebody else has to keep it, by [`KEEP`](super::families::scripting::KEEP).
 pub fn brings_new(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "eval" | "eval_ro")
         && catalog.script(sha_of(args.get(1)).as_bytes()).is_none()
@@ -44,7 +44,7 @@ pub fn brings_new(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
 
 /// Which keys a command of this family may touch besides those that it names.
 pub(super) fn reach(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> Reach {
-    if let Some(reach) = own::reach(spec, args) {
+    if let Some(reach) = custom::reach(spec, args) {
         return reach;
     }
     // `SCRIPT`, `FUNCTION`
@@ -76,7 +76,7 @@ pub(super) fn run(
             "ERR this script is skipped: skip-scripts-of-entry names its entry",
         ));
     }
-    if let Some(outcome) = own::run(spec, context, args, inner) {
+    if let Some(outcome) = custom::run(spec, context, args, inner) {
         return outcome;
     }
     let is_function = spec.name.starts_with("fcall");

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use crate::limits::EVENTUAL_REQUEST_BYTES_MAX;
 use crate::resp::{Args, Error, parse_int};
 
+use super::families::string::unbounded_increment;
 use super::spec::{Group, Keys, Spec};
-use super::string::unbounded_increment;
 use super::table::table;
 use super::transaction::REFUSED;
 
@@ -66,7 +66,7 @@ const TAKEN: &[&str] = &[
 
 /// An application's own command may have the name of one in the list.
 fn is_listed(spec: &Spec) -> bool {
-    spec.id < super::own::FIRST && TAKEN.contains(&spec.name)
+    spec.id < super::custom::FIRST && TAKEN.contains(&spec.name)
 }
 
 /// By the commands' ids.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::golden::redis::Redis;
-use super::resolve::tests::request;
 use super::{command, public, resolve};
+use crate::command::golden::grammar::request;
 use crate::resp::{Protocol, Reply, encode};
 
 /// A value as both ways of writing it have it.

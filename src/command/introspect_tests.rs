@@ -1,7 +1,7 @@
 //! Replies of `COMMAND` as bytes, compared with what Redis 7 sends for the same table entry.
 
 use super::*;
-use crate::command::resolve::tests::request;
+use crate::command::golden::grammar::request;
 use crate::resp::{Protocol, encode};
 
 fn bytes(line: &str, protocol: Protocol) -> String {

@@ -3,8 +3,23 @@
 use crate::config::{Consistency, Durability};
 use crate::resp::{Args, Error};
 
+use super::families::connection::session;
 use super::resolve::resolve;
-use super::spec::Reach;
+use super::spec::{Flags, Group, Keys, Reach, Spec};
+
+/// `WITH` is no part of a family: it looks up another command.
+pub(super) const SPECS: &[Spec] = &[Spec {
+    keys: Keys::Custom(keys_of_with),
+    complexity: "That of the command.",
+    ..session(
+        432,
+        "with",
+        -4,
+        Flags::NOSCRIPT.or(Flags::MOVABLE_KEYS).or(Flags::NO_MULTI),
+        Group::Connection,
+        "Runs one command at its own durability or consistency.",
+    )
+}];
 
 /// The levels that a command asks for; `None` leaves the connection's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -82,7 +97,7 @@ pub fn read_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
 }
 
 /// The keys of `WITH` are those of the command in it.
-pub(super) fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> Reach {
+fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> Reach {
     if let Ok((_, at)) = split_with(args) {
         let inner = args.skip(at);
         if let Ok(spec) = resolve(inner) {
@@ -95,7 +110,7 @@ pub(super) fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> Reach 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::resolve::tests::request;
+    use crate::command::golden::grammar::request;
 
     fn split(line: &str) -> Result<(Levels, usize), String> {
         request(line, |args| {

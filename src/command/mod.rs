@@ -9,64 +9,49 @@
 //! - Only the runner (`runner.rs`) calls a handler.
 //! - Ids are written to the log: an id is never changed nor used again.
 //!
-//! One file per family. Not done here: what acts on connections, cores or the node (`node/`);
+//! | where | what |
+//! |---|---|
+//! | `families/` | the commands: specs and handlers, one file or folder per family |
+//! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the table, and look-up in it |
+//! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
+//! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
+//! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, from the table |
+//! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the table |
+//!
+//! Not done here: what acts on connections, cores or the node (`node/`);
 //! those commands have a spec here and no handler.
 
-mod absent;
 mod access;
-mod acl;
-mod argument;
-mod aside;
-mod bitmap;
 mod blocking;
-mod calls;
 pub mod census;
-mod cluster;
-pub mod configure;
-mod connection;
 mod context;
-mod cost;
-mod diagnostics;
-mod draw;
+pub mod custom;
 mod eval;
 mod eventual;
 mod expiry;
 #[cfg(test)]
 mod facts_tests;
-mod following;
-mod geo;
+mod families;
 #[cfg(test)]
 pub(crate) mod golden;
-mod hash;
 mod help;
-mod hll;
 mod introspect;
-mod keys;
-pub mod latency;
+mod key_misses;
 mod levels;
-mod list;
-pub mod memory;
 mod missing;
-mod multi;
 pub mod mutation;
 mod nested;
-pub mod own;
-mod passing;
 mod permission;
-mod pubsub;
+mod propagation;
 mod rename;
+mod replicaof;
 mod resolve;
 mod runner;
-mod scan;
-mod script;
-mod scripting;
+mod script_calls;
+mod script_cost;
 pub mod secret;
-mod sentinel;
-mod server;
-mod set;
+mod side_effects;
 mod spec;
-mod stream;
-mod string;
 mod syntax;
 mod table;
 mod tips;
@@ -75,42 +60,41 @@ mod user_change;
 mod user_names;
 mod user_settings;
 pub mod user_show;
-mod zset;
 
-pub use absent::Absent;
 pub use access::Access;
-pub use acl::{DELETE_USERS, REPLACE_USERS, SET_USER};
 pub use blocking::Waits;
 pub use context::{Context, Rng};
-pub use diagnostics::{LOOK, VALUE_DIGESTS};
 pub use eval::{brings_new, skip_scripts_of};
 pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script};
 pub use expiry::timeout_ms;
-pub use following::{
-    FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,
-    replica_refusal,
-};
+pub use families::diagnostics::{LOOK, VALUE_DIGESTS};
+pub use families::hll::registers as hll_registers;
+pub use families::keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
+pub use families::pubsub::{Fanout, PUBLISH, SPUBLISH};
+pub use families::scripting::KEEP;
+pub use families::string::keeps_ttl;
+pub use families::{configure, latency, memory};
 pub use help::help;
-pub use hll::registers as hll_registers;
 pub use introspect::command;
-pub use keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
+pub use key_misses::KeyMisses;
 pub use levels::{Levels, read_consistency, read_durability, split_with};
 pub use nested::{combined, run_nested};
 pub use permission::{Denied, Reason, permits};
-pub use pubsub::{Fanout, PUBLISH, SPUBLISH};
 pub use rename::rename;
+pub use replicaof::{
+    FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,
+    replica_refusal,
+};
 pub use resolve::{by_full_name, resolve};
 pub use runner::{At, Listener, run, run_owned, run_read};
-pub use scripting::KEEP;
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
 };
-pub use string::keeps_ttl;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{
     CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, queued_command, run_transaction,
     write_watched,
 };
-pub use user_change::{check_rules, redacted};
+pub use user_change::{DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted};
 pub use user_names::{user_or_nobody, users};
 pub use user_settings::{Asked, reading, users_of_file};

@@ -12,8 +12,8 @@ use crate::slot::{shard_of, slot_of};
 use crate::value::{DIGEST_BYTES, Digest};
 
 use super::context::{Context, Rng};
-use super::keys::cursor_shard;
-use super::pubsub::Fanout;
+use super::families::keys::cursor_shard;
+use super::families::pubsub::Fanout;
 use super::runner::{Listener, run_owned};
 use super::spec::{Combine, Reach, Route, Spec};
 use super::transaction::each_place;
@@ -50,7 +50,7 @@ pub fn run_nested(
             others: context.others,
             revised: context.revised,
             user: context.user.clone(),
-            outlet: context.outlet,
+            sink: context.sink,
             db: db as usize,
             rng: &mut Rng::new(seed),
             ..*context
@@ -102,7 +102,7 @@ fn with_keys<R>(
         others: &mut [],
         revised: context.revised,
         user: context.user.clone(),
-        outlet: context.outlet,
+        sink: context.sink,
         rng: context.rng,
         ..*context
     });

@@ -101,14 +101,9 @@ fn echo(bytes: &[u8], bytes_max: usize) -> String {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::super::golden::grammar::with_args;
+mod tests {
+    use super::super::golden::grammar::request;
     use super::*;
-
-    /// Calls `with` with the words of a line as a request.
-    pub fn request<T>(line: &str, with: impl FnOnce(Args<'_>) -> T) -> T {
-        with_args(&line.split(' ').collect::<Vec<_>>(), with)
-    }
 
     fn resolved(line: &str) -> Result<&'static str, String> {
         request(line, |args| {

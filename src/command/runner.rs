@@ -8,16 +8,15 @@ use crate::keyspace::{Change, Events};
 use crate::metrics::Timing;
 use crate::resp::{Args, Error, Reply};
 
-use super::aside::Aside;
-use super::calls::Inner;
 use super::context::Context;
-use super::eval;
-use super::following;
+use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::permission::Denied;
-use super::pubsub::Fanout;
+use super::script_calls::Inner;
+use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC, run_transaction};
+use super::{eval, replicaof};
 
 /// Where a change was made: its place in the log ([`Context::version`]), and the shard whose keyspace it is in.
 pub type At = (u64, usize);
@@ -25,7 +24,7 @@ pub type At = (u64, usize);
 /// Who hears what commands do: nothing, unless it asks.
 pub trait Listener {
     /// The events that it wants to hear of. Asked before each command, so it is to be cheap. What may be
-    /// asked for, and what it means, stands in `keyspace/outlet.rs`.
+    /// asked for, and what it means, stands in `keyspace/change_sink.rs`.
     #[inline]
     fn asked(&self) -> Events {
         Events::NONE
@@ -76,8 +75,8 @@ pub fn run<L: Listener>(
     listener: &mut L,
     answer: impl FnOnce(&mut L, &Reply<'_>),
 ) {
-    context.outlet.ask(listener.asked());
-    let aside = Aside::asked_for(spec, context, args);
+    context.sink.ask(listener.asked());
+    let aside = SideEffects::asked_for(spec, context, args);
     let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
     answer(listener, &reply);
     match aside {
@@ -98,8 +97,8 @@ pub fn run_owned<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Reply<'static> {
-    context.outlet.ask(listener.asked());
-    let aside = Aside::asked_for(spec, context, args);
+    context.sink.ask(listener.asked());
+    let aside = SideEffects::asked_for(spec, context, args);
     let outcome = call(spec, context, args, listener);
     let reply = outcome.unwrap_or_else(Reply::Error).into_owned();
     if let Some(mut aside) = aside {
@@ -141,8 +140,8 @@ fn note_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     let (now_ms, db) = (context.now_ms, context.db);
     let database = context.keyspace.db_mut(db);
     spec.each_key(args, |at| database.touch(args.get(at), now_ms));
-    if context.outlet.reads.are_wanted {
-        let (reads, rng) = (&mut context.outlet.reads, &mut context.rng);
+    if context.sink.reads.are_wanted {
+        let (reads, rng) = (&mut context.sink.reads, &mut context.rng);
         spec.each_key(args, |at| reads.note(db as u8, args.get(at), rng.number()));
     }
 }
@@ -165,9 +164,9 @@ const UNTOUCHING: [&str; 12] = [
 
 #[inline]
 fn tell<L: Listener>(spec: &Spec, context: &mut Context<'_>, args: Args<'_>, listener: &mut L) {
-    if !context.outlet.is_empty() {
+    if !context.sink.is_empty() {
         let at = (context.version, context.shard);
-        listener.changed(at, spec, args, context.outlet.take());
+        listener.changed(at, spec, args, context.sink.take());
     }
 }
 
@@ -185,8 +184,8 @@ fn run_outer<L: Listener>(
         _ if spec.id == EXEC => Ok(run_transaction(context, args, |context, spec, db, args| {
             inside.run(context, spec, db, args)
         })),
-        _ if following::is_following(spec) => {
-            following::run(spec, context, args, |context, spec, db, args| {
+        _ if replicaof::is_following(spec) => {
+            replicaof::run(spec, context, args, |context, spec, db, args| {
                 inside.run(context, spec, db, args)
             })
         }

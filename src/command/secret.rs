@@ -41,7 +41,7 @@ pub fn shown<'a>(name: &[u8], args: Args<'a>, at: usize) -> &'a [u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::resolve::tests::request;
+    use crate::command::golden::grammar::request;
 
     #[test]
     fn secrets_are_redacted() {

@@ -27,12 +27,13 @@ use std::sync::LazyLock;
 
 use crate::catalog::version;
 
+use super::families::{
+    acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, keys, list, multi, pubsub,
+    scripting, sentinel, server, set, stream, string, zset,
+};
 use super::rename::{Names, names};
 use super::spec::Spec;
-use super::{
-    acl, bitmap, cluster, connection, diagnostics, following, geo, hash, hll, keys, list, multi,
-    own, pubsub, scripting, sentinel, server, set, stream, string, transaction, zset,
-};
+use super::{custom, levels, replicaof, transaction, user_change};
 
 pub(super) const FAMILIES: &[&[Spec]] = &[
     string::SPECS,
@@ -48,15 +49,17 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     transaction::SPECS,
     multi::SPECS,
     connection::SPECS,
+    levels::SPECS,
     server::SPECS,
     diagnostics::SPECS,
     cluster::SPECS,
-    following::SPECS,
+    replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,
     sentinel::SPECS,
     acl::SPECS,
-    own::SPECS,
+    user_change::SPECS,
+    custom::SPECS,
 ];
 
 /// Longest name that the fast look-up takes; others go by the map.
@@ -79,7 +82,7 @@ struct Table {
 fn spoken() -> impl Iterator<Item = &'static Spec> {
     let all = FAMILIES.iter().flat_map(|family| family.iter());
     all.filter(|spec| spec.version <= version::spoken())
-        .chain(own::specs())
+        .chain(custom::specs())
 }
 
 /// Every command that a client can send: internal ones have no name for it.
@@ -238,13 +241,13 @@ mod tests {
             let is_scripting = spec.group == Group::Scripting;
             let says_so = spec.flags.has(Flags::WRITE);
             // Of scripts, and of REPLICAOF, Redis does not say what they write.
-            let is_silent = is_scripting || following::is_following(spec);
+            let is_silent = is_scripting || replicaof::is_following(spec);
             assert!(says_so == writes || is_silent, "{name}");
             let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
             // What the runner goes through, or the shard does itself: others' commands, and changes of
             // the catalog.
             let has_others = runs_a_script
-                || following::is_following(spec)
+                || replicaof::is_following(spec)
                 || matches!(spec.id, CATALOG | transaction::EXEC);
             assert_eq!(
                 spec.handler.is_none(),

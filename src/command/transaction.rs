@@ -16,7 +16,7 @@ use super::context::Context;
 use super::spec::{Category, Combine, Flags, Group, Keys, Outcome, Reach, Route, Spec};
 use super::table::by_id;
 use super::user_names::user_or_nobody;
-use super::{eval, following, mutation, own};
+use super::{custom, eval, mutation, replicaof};
 
 /// Id of the transaction as a mutation.
 pub const EXEC: u16 = 330;
@@ -138,7 +138,7 @@ pub fn each_place(
     args: Args<'_>,
     each: &mut dyn FnMut(u8, &[u8]),
 ) -> Reach {
-    if following::is_following(spec) {
+    if replicaof::is_following(spec) {
         return Reach::All;
     }
     if spec.id != EXEC {
@@ -185,7 +185,7 @@ pub fn queued_command<'a>(
 ) -> Option<(&'static Spec, u8, Args<'a>)> {
     let head = mutation::head(bytes)?;
     let spec = by_id(head.id)?;
-    let (spec, args) = own::stands_for(spec, mutation::args(bytes, head, spans)?);
+    let (spec, args) = custom::stands_for(spec, mutation::args(bytes, head, spans)?);
     Some((spec, head.db, args))
 }
 

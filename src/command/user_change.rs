@@ -11,8 +11,55 @@ use crate::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::resp::{Args, Error, Reply};
 
 use super::context::Context;
-use super::spec::Outcome;
+use super::spec::{Combine, Flags, Group, Handler, Keys, Outcome, Route, Spec};
 use super::user_names::{REPLICATED, users};
+
+/// Ids of the mutations that change, delete and replace users.
+pub const SET_USER: u16 = 720;
+pub const DELETE_USERS: u16 = 721;
+pub const REPLACE_USERS: u16 = 722;
+
+/// A mutation of the users.
+const fn mutation(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    handler: Handler,
+    summary: &'static str,
+) -> Spec {
+    Spec {
+        keys: Keys::None,
+        route: Route::WriteAll(Combine::Catalog),
+        handler: Some(handler),
+        complexity: "O(N) where N is the number of users.",
+        summary,
+        ..Spec::on_key(
+            Group::Server,
+            id,
+            name,
+            arity,
+            Flags::WRITE.or(Flags::NOSCRIPT),
+        )
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    mutation(SET_USER, "__setuser", -3, set, "Changes a user. Internal."),
+    mutation(
+        DELETE_USERS,
+        "__deluser",
+        -2,
+        delete,
+        "Deletes users. Internal.",
+    ),
+    mutation(
+        REPLACE_USERS,
+        "__users",
+        -1,
+        replace,
+        "Replaces all users. Internal.",
+    ),
+];
 
 /// What stands in place of a rule with a password, also of one that may be one.
 const REDACTED: &str = "(redacted)";

@@ -8,7 +8,7 @@
 //! - What a source said last counts until it says something else: an error takes no address away.
 //! - Each source ends within some seconds, whatever is at its other end.
 //!
-//! Not done here: asking the nodes (`node/cluster/founding.rs`).
+//! Not done here: asking the nodes (`node/cluster/bootstrap.rs`).
 
 mod dns;
 mod kubernetes;

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
 
-use crate::backup::{self, Copied, Place};
+use crate::backup_store::{self, Copied, Place};
 use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
-use crate::node::{Feed, FeedReader};
+use crate::psync::{Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED;
 
 /// After how long a place is tried again that was in trouble.
@@ -26,7 +26,7 @@ const LATE_MAX_S: u64 = 3600;
 const POLL_S: u64 = 60;
 
 /// The core that has the log answers with the data.
-pub(super) type Asked = Sender<Result<Feed, String>>;
+pub(super) type Asked = Sender<Result<Pipe, String>>;
 
 /// What the thread and the Raft core tell each other.
 #[derive(Default)]
@@ -165,7 +165,7 @@ impl Backups {
         if !self.lock().leads && now_s < deferred.until_s {
             return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
-        let name = backup::name(now_s);
+        let name = backup_store::name(now_s);
         let copied = self.copy(&place, &name)?;
         tracing::info!("backup {}: {copied}", place.path(&name).display());
         let mut state = self.lock();
@@ -186,6 +186,6 @@ impl Backups {
         }
         drop(state);
         let given = given.recv().map_err(|_| "the node has stopped")?;
-        place.write(name, FeedReader::from(given?))
+        place.write(name, PipeReader::from(given?))
     }
 }

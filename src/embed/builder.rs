@@ -9,7 +9,7 @@ use crate::address::NodeAddress;
 use crate::config::{Config, Consistency, Durability, RaftCore};
 use crate::discovery::{self, Discover};
 use crate::error::{Fatal, advice};
-use crate::node::Layout;
+use crate::layout::Layout;
 use crate::server::Listening;
 
 use super::handle::Node;

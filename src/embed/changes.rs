@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
-use crate::changes::{ChangeSet, Follower, Gone};
+use crate::changes::{ChangeSet, Consumer, Gone};
 
 use super::wait;
 
@@ -48,12 +48,12 @@ use super::wait;
 /// What was acknowledged at `low` or `medium` may be lost with the machines of a quorum. Then the log goes on with
 /// other changes at the same indexes.
 pub struct Changes {
-    follower: Follower,
+    follower: Consumer,
     sets: VecDeque<ChangeSet>,
 }
 
 impl Changes {
-    pub(super) fn new(follower: Follower) -> Changes {
+    pub(super) fn new(follower: Consumer) -> Changes {
         Changes {
             follower,
             sets: VecDeque::new(),

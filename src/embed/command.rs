@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::command::own::{self, Function};
-use crate::command::{Flags, Keys};
+use crate::command::custom::Function;
+use crate::command::{Flags, Keys, custom};
 use crate::resp::{self, Protocol, encode};
 
 use super::error::Error;
@@ -62,7 +62,7 @@ pub struct Command {
 }
 
 /// What a command has at hand while it runs.
-pub struct Replica<'r>(pub(super) &'r mut dyn own::Replica);
+pub struct Replica<'r>(pub(super) &'r mut dyn custom::Replica);
 
 impl Replica<'_> {
     /// Carries out a command, one that a script may call and no other of the application's, as a part of this
@@ -171,15 +171,15 @@ impl Command {
         {
             return refuse(format!("'{}' cannot be the name of a command", self.name));
         }
-        if own::is_taken(&self.name) {
+        if custom::is_taken(&self.name) {
             return refuse(format!("there is a command '{}' already", self.name));
         }
         // The name counts as well.
         let count = self.args.0.min(i32::MAX as usize - 1) as i32 + 1;
         let arity = if self.args.1 { -count } else { count };
         let (name, summary) = (self.name.leak(), self.summary.leak());
-        let spec = own::spec(name, arity, self.flags, self.keys, summary);
-        own::register(spec, self.function).or_else(refuse)
+        let spec = custom::spec(name, arity, self.flags, self.keys, summary);
+        custom::register(spec, self.function).or_else(refuse)
     }
 }
 

@@ -1,15 +1,15 @@
-//! The thread that follows another server while this node leads, see [`follow`](crate::follow).
+//! The thread that follows another server while this node leads, see [`follow`](crate::replicaof).
 
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::catalog::{Dropped, Source};
+use crate::client::FollowReport;
 use crate::command::FOLLOW;
 use crate::config::{Config, Durability};
-use crate::follow::{Applied, Cluster, follow_sources};
-use crate::node::FollowReport;
-use crate::remote::Place;
+use crate::replicaof::{Applied, Cluster, follow_sources};
+use crate::resp_client::Place;
 use crate::tls::{self, Shown};
 
 use super::call::{Call, Origin};

@@ -5,13 +5,14 @@
 //! anything new, and each waits for what it has under way.
 
 use crate::acl::User;
+use crate::client::{Client, ClientView, Clients, FollowReport, Wait};
 use crate::config::{Config, Name};
 use crate::metrics::{BackupInfo, Counters};
-use crate::node::{Client, ClientView, Clients, Engine, FollowReport, Front, Wait};
+use crate::node::{Engine, Front};
 use crate::rt::{Completion, Ring};
 use crate::server::Connections;
 
-use super::seats::Seats;
+use super::call_slots::CallSlots;
 
 /// What numbers of calls have and those of connections, which are below 2^56, have not.
 pub(super) const CALL: u64 = 1 << 63;
@@ -19,7 +20,7 @@ pub(super) const CALL: u64 = 1 << 63;
 /// Both fronts of one core.
 pub(super) struct Fronts {
     pub connections: Connections,
-    pub calls: Seats,
+    pub calls: CallSlots,
 }
 
 impl Clients for Fronts {

@@ -11,12 +11,13 @@ use std::task::{Context, Poll, Waker};
 use crossbeam::channel::Sender;
 
 use crate::acl::Users;
-use crate::changes::Keeper;
+use crate::changes::FeedWriter;
 use crate::command::Spec;
 use crate::config::Consistency;
 use crate::error::Fatal;
-use crate::node::{ClusterView, Event, Layout};
-use crate::server::{Arrivals, Comings};
+use crate::layout::Layout;
+use crate::node::{ClusterView, Event};
+use crate::server::{ConnectionEvents, HandoffQueue};
 use crate::slot::{shard_of, slot_of};
 
 use super::builder::Builder;
@@ -44,12 +45,12 @@ struct Shared {
     /// By core.
     lanes: Vec<Arc<Lane>>,
     /// Where connections begin, by core.
-    arrivals: Vec<Arrivals>,
+    handoffs: Vec<HandoffQueue>,
     layout: Layout,
     events: Sender<Event>,
     progress: Arc<Progress>,
     published: Arc<Published>,
-    changes: Option<Keeper>,
+    changes: Option<FeedWriter>,
     /// Shares out what may go to any core.
     shard_next: AtomicUsize,
 }
@@ -77,16 +78,16 @@ impl Node {
 
     pub(super) fn new(
         lanes: Vec<Arc<Lane>>,
-        arrivals: Vec<Arrivals>,
+        handoffs: Vec<HandoffQueue>,
         layout: Layout,
         events: Sender<Event>,
         progress: Arc<Progress>,
         published: Arc<Published>,
-        changes: Option<Keeper>,
+        changes: Option<FeedWriter>,
     ) -> Node {
         Node(Arc::new(Shared {
             lanes,
-            arrivals,
+            handoffs,
             layout,
             events,
             progress,
@@ -159,7 +160,7 @@ impl Node {
     pub fn connect(&self, name: &str) -> io::Result<UnixStream> {
         let (own, other) = UnixStream::pair()?;
         let core = self.0.layout.core_of(self.next_shard());
-        self.0.arrivals[core].hand_over(other.into(), name);
+        self.0.handoffs[core].hand_over(other.into(), name);
         Ok(own)
     }
 
@@ -199,7 +200,7 @@ impl Node {
     }
 
     /// Clients' connections that come and go from now on.
-    pub(super) fn watch_connections(&self) -> Arc<Comings> {
+    pub(super) fn watch_connections(&self) -> Arc<ConnectionEvents> {
         self.0.published.everywhere.watch()
     }
 

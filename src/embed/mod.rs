@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each core has a line ([`lane`]) in which calls wait for it, and a front ([`seats`]) that gives
-//! each the [`node::Client`](crate::node::Client) that a connection would have. It stands beside the
+//! each the [`node::Client`](crate::client::Client) that a connection would have. It stands beside the
 //! core's connections ([`fronts`]).
 //!
 //! Invariants
@@ -28,6 +28,7 @@
 mod backups;
 mod builder;
 mod call;
+mod call_slots;
 mod calls;
 mod changes;
 mod command;
@@ -44,7 +45,6 @@ mod published;
 mod redis_traits;
 mod reply;
 mod request;
-mod seats;
 mod session;
 mod start;
 mod state;

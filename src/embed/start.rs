@@ -6,16 +6,17 @@ use std::sync::Arc;
 use crate::command;
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::node::{self, Layout};
-use crate::server::{Arrivals, Connections, Limits, Listening, Service};
+use crate::layout::Layout;
+use crate::node;
+use crate::server::{Connections, HandoffQueue, Limits, Listening, Service};
 
+use super::call_slots::CallSlots;
 use super::ending::Progress;
 use super::following::Following;
 use super::fronts::Fronts;
 use super::handle::Node;
 use super::lane::Lane;
 use super::published::Published;
-use super::seats::Seats;
 
 /// What a node is made of.
 pub struct Parts {
@@ -54,10 +55,10 @@ pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
     let lanes: Vec<Arc<Lane>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let progress = Arc::new(Progress::default());
     let published = Arc::new(Published::default());
-    let arrivals: Vec<Arrivals> = (0..layout.cores).map(|_| Arrivals::default()).collect();
+    let handoffs: Vec<HandoffQueue> = (0..layout.cores).map(|_| HandoffQueue::default()).collect();
     let fronts = {
         let (lanes, progress) = (lanes.clone(), progress.clone());
-        let arrivals = arrivals.clone();
+        let handoffs = handoffs.clone();
         let serving = (0..layout.cores).filter(|core| layout.shard_on(*core).is_some());
         let serving: Vec<usize> = serving.collect();
         let published = published.clone();
@@ -66,18 +67,18 @@ pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
             // Raft's own core leaves connections to the others.
             let listeners = match layout.shard_on(core) {
                 Some(_) => {
-                    let all = serving.iter().map(|core| arrivals[*core].clone());
+                    let all = serving.iter().map(|core| handoffs[*core].clone());
                     listening.open(serving[0] == core, &all.collect::<Vec<_>>())?
                 }
                 None => Vec::new(),
             };
-            let own = arrivals[core].clone();
+            let own = handoffs[core].clone();
             let (limits, service) = (limits.clone(), service.clone());
             let published = (core == layout.raft_core).then(|| published.clone());
             let (lane, progress) = (lanes[core].clone(), progress.clone());
             Ok(Fronts {
                 connections: Connections::new(listeners, own, limits, everywhere.clone(), service),
-                calls: Seats::new(lane, published, progress, everywhere.clone()),
+                calls: CallSlots::new(lane, published, progress, everywhere.clone()),
             })
         }
     };
@@ -86,7 +87,7 @@ pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
     let running = node::start(config, layout, cpus, fronts)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
         lanes[core].connect(doorbell.clone());
-        arrivals[core].connect(doorbell.clone());
+        handoffs[core].connect(doorbell.clone());
     }
     let following = Following {
         followed: published.followed.clone(),
@@ -99,7 +100,7 @@ pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
     let events = running.sender();
     let node = Node::new(
         lanes.clone(),
-        arrivals,
+        handoffs,
         layout,
         events,
         progress.clone(),

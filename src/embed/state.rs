@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::resp;
-use crate::value::own::Held;
-use crate::value::{Own, OwnType};
+use crate::value::custom::Held;
+use crate::value::{Custom, CustomType};
 
 use super::command::Replica;
 use super::error::Error;
@@ -128,9 +128,9 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
 const TAKEN: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// The type as the engine knows it.
-fn type_of<T: State>() -> &'static OwnType {
+fn type_of<T: State>() -> &'static CustomType {
     const {
-        &OwnType {
+        &CustomType {
             name: T::NAME,
             version: T::VERSION,
             read: |version, bytes| match T::decode(version, bytes) {
@@ -187,7 +187,7 @@ impl Replica<'_> {
     ) -> Result<R, Error> {
         let (mut look, mut seen) = (Some(look), None);
         let looked = self.0.look(key.as_ref(), &mut |own| {
-            let state = own.map(Own::get::<Kept<T>>);
+            let state = own.map(Custom::get::<Kept<T>>);
             // `Some(None)` holds another type.
             if state.is_none_or(|state| state.is_some())
                 && let Some(look) = look.take()
@@ -210,12 +210,12 @@ impl Replica<'_> {
         key: impl AsRef<[u8]>,
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R, Error> {
-        if OwnType::find(T::NAME.as_bytes()).is_none() {
+        if CustomType::find(T::NAME.as_bytes()).is_none() {
             let text = format!("ERR the type '{}' is not registered", T::NAME);
             return Err(Error::Command(text));
         }
         let (mut change, mut done) = (Some(change), None);
-        let create = || Own::new(type_of::<T>(), Box::new(Kept(T::default())));
+        let create = || Custom::new(type_of::<T>(), Box::new(Kept(T::default())));
         let changed = self
             .0
             .change(key.as_ref(), type_of::<T>(), &create, &mut |own| {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::node::{ClusterView, MemberView};
-use crate::server::{Coming, Comings};
+use crate::server::{ConnectionEvent, ConnectionEvents};
 
 use super::ending::Ending;
 use super::handle::Node;
@@ -62,7 +62,7 @@ pub struct Watch {
     events: VecDeque<Event>,
     tick: Option<Duration>,
     ticked: Instant,
-    comings: Option<Arc<Comings>>,
+    connection_events: Option<Arc<ConnectionEvents>>,
 }
 
 /// What was told.
@@ -82,7 +82,7 @@ impl Watch {
             events: VecDeque::new(),
             tick: None,
             ticked: Instant::now(),
-            comings: None,
+            connection_events: None,
         }
     }
 
@@ -96,7 +96,7 @@ impl Watch {
     /// Also tells of each client's connection to this node that is opened or closed from now on: those of Redis
     /// clients, not the application's own sessions.
     pub fn connections(mut self) -> Watch {
-        self.comings = Some(self.node.watch_connections());
+        self.connection_events = Some(self.node.watch_connections());
         self
     }
 
@@ -130,12 +130,12 @@ impl Watch {
             self.ticked = Instant::now();
             self.events.push_back(Event::Tick);
         }
-        if let Some(comings) = &self.comings {
-            let (came, overlooked) = comings.take();
+        if let Some(connection_events) = &self.connection_events {
+            let (came, overlooked) = connection_events.take();
             self.events
                 .extend(came.into_iter().map(|coming| match coming {
-                    Coming::Opened(client, address) => Event::Connected(client, address),
-                    Coming::Closed(client) => Event::Disconnected(client),
+                    ConnectionEvent::Opened(client, address) => Event::Connected(client, address),
+                    ConnectionEvent::Closed(client) => Event::Disconnected(client),
                 }));
             let overlooked = Some(overlooked).filter(|count| *count > 0);
             self.events.extend(overlooked.map(Event::Overlooked));

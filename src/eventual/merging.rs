@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::keyspace::{Change, EntryRef, Events, Gate, Hash64, OrderSlice};
+use crate::keyspace::{Change, EntryRef, Events, Hash64, OrderSlice, WriteHandle};
 use crate::slot::{shard_of, slot_of};
 use crate::value::{ImageError, Text, Value};
 
 use super::Stamp;
-use super::ledger::{Beside, Counter, Gone, Ledger};
+use super::metadata::{Beside, Counter, Gone, Metadata};
 use super::record::{self, Name, Record};
 use super::replica::{Replica, number_of};
 use super::state::{State, Times};
@@ -103,18 +103,19 @@ fn mark(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
 impl Replica {
     /// Appends what there is in a slice, behind `since` of what is gone. O(keys of the slice).
     pub fn list(&mut self, slice: OrderSlice, since: Stamp, now_ms: u64, out: &mut Vec<u8>) {
-        let (ledgers, hasher, databases) = (&self.ledgers, &self.hasher, self.databases);
+        let (metadata_by_db, hasher, databases) =
+            (&self.metadata_by_db, &self.hasher, self.databases);
         self.keyspace.each_of(slice, |db, entry| {
-            let (ledger, hash) = (&ledgers[usize::from(db)], hasher.hash(entry.key()));
-            let times = ledger.times_of(hash, entry);
+            let (metadata, hash) = (&metadata_by_db[usize::from(db)], hasher.hash(entry.key()));
+            let times = metadata.times_of(hash, entry);
             let is_expired = entry.is_expired(now_ms);
             if databases >> db & 1 == 0
-                || ledger.last_begun(hash, entry) <= ledger.floor
+                || metadata.last_begun(hash, entry) <= metadata.floor
                 || is_expired && times.newest <= since
             {
                 return;
             }
-            let counter = ledger.beside(hash).and_then(|one| one.counter.as_deref());
+            let counter = metadata.beside(hash).and_then(|one| one.counter.as_deref());
             let text = entry.string().map(|text| text.as_bytes());
             let mark = match is_expired {
                 // As of one that is gone.
@@ -131,9 +132,10 @@ impl Replica {
             item.put(out);
         });
         let (first, last) = slice.places();
-        for (db, ledger) in (0..).zip(ledgers) {
-            let gone = ledger.gone.range(first..=last);
-            for (place, gone) in gone.filter(|(_, gone)| gone.newest() > since.max(ledger.floor)) {
+        for (db, metadata) in (0..).zip(metadata_by_db) {
+            let gone = metadata.gone.range(first..=last);
+            for (place, gone) in gone.filter(|(_, gone)| gone.newest() > since.max(metadata.floor))
+            {
                 let item = Item {
                     db,
                     place: *place,
@@ -158,12 +160,12 @@ impl Replica {
 
     /// Appends the record of a key, of which something may be known.
     fn tell(&self, db: u8, hash: Hash64, out: &mut Vec<u8>) {
-        let ledger = &self.ledgers[usize::from(db)];
+        let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         if let Some(entry) = table.find(hash, |_| true) {
-            return put_entry(ledger, db, hash, entry, out);
+            return put_entry(metadata, db, hash, entry, out);
         }
-        if let Some(gone) = ledger.gone(hash) {
+        if let Some(gone) = metadata.gone(hash) {
             let name = Name::Place(hash.place());
             record::put(out, (gone.slot, db), name, gone.times(), (None, &[]));
         }
@@ -172,8 +174,8 @@ impl Replica {
     /// Appends records of what has changed here, about `bytes_max` bytes. Answers whether there is more.
     pub fn tell_changed(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         if self.telling.is_empty() {
-            for (db, ledger) in (0..).zip(&mut self.ledgers) {
-                let changed = std::mem::take(&mut ledger.changed);
+            for (db, metadata) in (0..).zip(&mut self.metadata_by_db) {
+                let changed = std::mem::take(&mut metadata.changed);
                 self.telling
                     .extend(changed.into_iter().map(|hash| (db, hash)));
             }
@@ -188,10 +190,10 @@ impl Replica {
 
     /// Appends how far databases were emptied.
     pub fn tell_floors(&self, out: &mut Vec<u8>) {
-        for (db, ledger) in (0..).zip(&self.ledgers) {
-            if ledger.floor > Stamp::default() {
+        for (db, metadata) in (0..).zip(&self.metadata_by_db) {
+            if metadata.floor > Stamp::default() {
                 let times = Times {
-                    written: ledger.floor,
+                    written: metadata.floor,
                     ..Times::default()
                 };
                 record::put(out, (0, db), Name::Floor, times, (None, &[]));
@@ -215,7 +217,7 @@ impl Replica {
             is_here && databases >> db & 1 != 0
         };
         let records = record::read(records, is_own)?;
-        self.outlet.ask(heard);
+        self.sink.ask(heard);
         for record in records {
             let hash = match record.name {
                 Name::Key(key) => self.hasher.hash(key),
@@ -228,17 +230,17 @@ impl Replica {
             };
             self.learn(record, hash, now_ms);
         }
-        Ok(self.outlet.take())
+        Ok(self.sink.take())
     }
 
     fn learn(&mut self, record: Record<'_>, hash: Hash64, now_ms: u64) {
         let (db, theirs) = (record.db, record.state);
-        let ledger = &mut self.ledgers[usize::from(db)];
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
-        let (entry, gone) = (table.find(hash, |_| true), ledger.gone(hash));
+        let (entry, gone) = (table.find(hash, |_| true), metadata.gone(hash));
         if entry.is_none() && gone.is_none() {
-            let is_below = theirs.times.written <= ledger.floor
-                && theirs.begun().all(|began| began <= ledger.floor);
+            let is_below = theirs.times.written <= metadata.floor
+                && theirs.begun().all(|began| began <= metadata.floor);
             // Floors are told by themselves. And a delete that this node has forgotten stays forgotten.
             if is_below || !theirs.is_any() && theirs.times.newest <= self.forgotten {
                 return;
@@ -249,15 +251,15 @@ impl Replica {
             (_, entry) => entry.map_or_else(Vec::new, |entry| entry.key().to_vec()),
         };
         let before = match (entry, gone) {
-            (Some(entry), _) => ledger.state_of(hash, entry),
+            (Some(entry), _) => metadata.state_of(hash, entry),
             (None, gone) => State {
                 times: gone.map(Gone::times).unwrap_or_default(),
                 ..State::default()
             },
         };
         let mut merged = before.clone();
-        if ledger.floor > Stamp::default() {
-            merged.merge(&State::gone_before(ledger.floor.next()));
+        if metadata.floor > Stamp::default() {
+            merged.merge(&State::gone_before(metadata.floor.next()));
         }
         match gone {
             // The last delete is known.
@@ -267,7 +269,7 @@ impl Replica {
         // Whoever said it is to know what is known here.
         let is_more = merged.times.written > theirs.times.written || merged.parts != theirs.parts;
         if is_more && self.has_peers {
-            ledger.changed.insert(hash);
+            metadata.changed.insert(hash);
         }
         if merged != before {
             self.store((db, record.slot), hash, &key, merged, now_ms);
@@ -287,21 +289,21 @@ impl Replica {
         let database = self.keyspace.db_mut(db.into());
         let is_here = database.table().find(hash, |_| true).is_some();
         let version = times.newest.0;
-        let mut gate = Gate::new(database, &mut self.outlet, db.into(), now_ms, version);
-        let ledger = &mut self.ledgers[usize::from(db)];
-        ledger.newest = ledger.newest.max(times.newest);
+        let mut gate = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        metadata.newest = metadata.newest.max(times.newest);
         let text = state.text().filter(|_| state.is_there(now_ms));
         let Some(text) = text else {
             if is_here {
                 gate.remove(key);
             }
-            ledger.beside.remove(&hash);
+            metadata.beside.remove(&hash);
             return self.bury(db, hash, slot, times);
         };
         let value = Value::String(Text::value(&text));
         gate.set(key, value, times.expires_at_ms);
-        ledger.gone.remove(&hash.place());
-        let before = ledger.beside.remove(&hash);
+        metadata.gone.remove(&hash.place());
+        let before = metadata.beside.remove(&hash);
         let own = before.and_then(|beside| Some(beside.counter?.own));
         let is_counter = !state.parts.is_empty();
         let base = state.value.as_deref().map(number_of);
@@ -323,7 +325,7 @@ impl Replica {
                 touched: times.touched,
                 counter,
             };
-            ledger.beside.insert(hash, beside);
+            metadata.beside.insert(hash, beside);
         }
     }
 }
@@ -334,10 +336,10 @@ fn has(state: &State, id: u64) -> bool {
 }
 
 /// Appends the record of a key that is here.
-fn put_entry(ledger: &Ledger, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
+fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
-    let (place, times) = ((slot_of(key), db), ledger.times_of(hash, entry));
-    let counter = ledger.beside(hash).and_then(|one| one.counter.as_deref());
+    let (place, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
+    let counter = metadata.beside(hash).and_then(|one| one.counter.as_deref());
     let text = entry
         .string()
         .map(|text| text.as_bytes())

@@ -14,13 +14,14 @@
 //! Not done here: what nodes say to each other, and when (`node/eventual/`); which commands there are
 //! (`command/eventual.rs`).
 
-mod ledger;
+mod gc;
 mod merging;
-mod passing;
+mod metadata;
 pub mod record;
 mod replica;
 mod stamp;
 mod state;
+pub mod sync;
 #[cfg(test)]
 mod tests;
 

@@ -6,14 +6,14 @@ use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::command::{At, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run};
-use crate::keyspace::{Change, Event, Events, Gate, Hash64, Keyspace, Outlet, Table};
+use crate::keyspace::{Change, ChangeSink, Event, Events, Hash64, Keyspace, Table, WriteHandle};
 use crate::limits::DATABASES;
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply, parse_int};
 use crate::slot::slot_of;
 
 use super::Stamp;
-use super::ledger::{Beside, Counter, Gone, Ledger};
+use super::metadata::{Beside, Counter, Gone, Metadata};
 use super::state::{Part, State, Times};
 
 /// What the books need to hear of.
@@ -30,8 +30,8 @@ pub(super) const HEARD: Events = Events::of(&[
 /// The eventual databases of a shard's slots.
 pub struct Replica {
     pub(super) keyspace: Keyspace,
-    pub(super) ledgers: Vec<Ledger>,
-    pub(super) outlet: Outlet,
+    pub(super) metadata_by_db: Vec<Metadata>,
+    pub(super) sink: ChangeSink,
     pub(super) rng: Rng,
     /// This shard, and how many there are.
     pub(super) place: (usize, usize),
@@ -213,8 +213,8 @@ impl Replica {
     pub fn new(place: (usize, usize), seed: u64) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
-            ledgers: (0..DATABASES).map(|_| Ledger::default()).collect(),
-            outlet: Outlet::default(),
+            metadata_by_db: (0..DATABASES).map(|_| Metadata::default()).collect(),
+            sink: ChangeSink::default(),
             rng: Rng::new(rand::random()),
             place,
             hasher: Table::new(seed),
@@ -238,8 +238,16 @@ impl Replica {
 
     /// O(databases).
     pub fn held(&self) -> Held {
-        let gone = self.ledgers.iter().map(|ledger| ledger.gone.len()).sum();
-        let beside: usize = self.ledgers.iter().map(|ledger| ledger.beside.len()).sum();
+        let gone = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.gone.len())
+            .sum();
+        let beside: usize = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.beside.len())
+            .sum();
         let databases = || self.keyspace.databases();
         Held {
             keys: databases().map(|db| db.len()).sum(),
@@ -254,24 +262,24 @@ impl Replica {
     pub fn declare(&mut self, databases: u16) {
         let changed = self.databases ^ databases;
         for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
-            self.ledgers[db] = Ledger::default();
-            Gate::new(self.keyspace.db_mut(db), &mut self.outlet, db, 0, 0).clear();
+            self.metadata_by_db[db] = Metadata::default();
+            WriteHandle::new(self.keyspace.db_mut(db), &mut self.sink, db, 0, 0).clear();
         }
-        self.outlet.take();
+        self.sink.take();
         self.databases = databases;
     }
 
     /// There are other nodes or not. This one has forgotten deletes up to `forgotten`, and some node up to `ground`.
     pub fn follow(&mut self, has_peers: bool, forgotten: Stamp, ground: Stamp) {
         if self.has_peers && !has_peers {
-            for ledger in &mut self.ledgers {
-                ledger.changed.clear();
-                ledger.gone.clear();
+            for metadata in &mut self.metadata_by_db {
+                metadata.changed.clear();
+                metadata.gone.clear();
             }
         }
         if has_peers && !self.has_peers {
             // Of a node that was alone, nobody knows what it deleted.
-            let newest = self.ledgers.iter().map(|ledger| ledger.newest);
+            let newest = self.metadata_by_db.iter().map(|metadata| metadata.newest);
             self.forgotten = newest.fold(self.forgotten, Stamp::max);
         }
         self.has_peers = has_peers;
@@ -299,7 +307,7 @@ impl Replica {
             catalog,
             revised: &mut self.revised,
             user: request.user,
-            outlet: &mut self.outlet,
+            sink: &mut self.sink,
             db: db.into(),
             now_ms: request.now_ms,
             keys_ms: request.now_ms,
@@ -333,7 +341,7 @@ impl Replica {
     pub fn floor_at(&self, db: u8, now_ms: u64) -> Stamp {
         let (now, newest) = (
             Stamp::at(now_ms).last_of_ms(),
-            self.ledgers[usize::from(db)].newest,
+            self.metadata_by_db[usize::from(db)].newest,
         );
         match newest > now.a_second_on() {
             true => now,
@@ -353,7 +361,7 @@ impl Replica {
         let db = request.db;
         // What is newer by far has its stamp from a clock that was ahead once.
         let mut ahead = Vec::new();
-        if self.has_peers && self.ledgers[usize::from(db)].newest > floor.a_second_on() {
+        if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.a_second_on() {
             let entries = self.keyspace.db(db.into()).table().iter();
             for entry in entries.filter(|entry| entry.version() > floor.0) {
                 let gone = State::gone_before(Stamp(entry.version()).next());
@@ -364,32 +372,32 @@ impl Replica {
         self.emptying = floor;
         self.run(request, catalog, listener, answer);
         self.emptying = Stamp::default();
-        if self.ledgers[usize::from(db)].floor < floor {
+        if self.metadata_by_db[usize::from(db)].floor < floor {
             // There was nothing.
             self.flushed(db, floor);
         }
         for (hash, slot, times) in ahead {
             self.bury(db, hash, slot, times);
-            self.ledgers[usize::from(db)].changed.insert(hash);
+            self.metadata_by_db[usize::from(db)].changed.insert(hash);
         }
     }
 
     /// Looks at the keys of a write, and gives it a stamp: newer than all that is known of them.
     #[inline]
     fn look(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
-        if self.ledgers[usize::from(db)].sweep.is_some() {
+        if self.metadata_by_db[usize::from(db)].sweep.is_some() {
             self.clean_named(spec, db, args, now_ms);
         }
-        let (ledger, table) = (
-            &self.ledgers[usize::from(db)],
+        let (metadata, table) = (
+            &self.metadata_by_db[usize::from(db)],
             self.keyspace.db(db.into()).table(),
         );
-        let ground = self.ground.max(ledger.floor);
+        let ground = self.ground.max(metadata.floor);
         let mut stamp = Stamp::at(now_ms).max(ground.next());
         if !spec.has_keys() {
             // What goes with the whole database is older.
             return match self.emptying {
-                Stamp(0) => stamp.max(ledger.newest),
+                Stamp(0) => stamp.max(metadata.newest),
                 floor => floor,
             };
         }
@@ -400,12 +408,12 @@ impl Replica {
             let hash = table.hash(key);
             let entry = table.get(hash, key);
             let times = match entry {
-                Some(entry) => ledger.times_of(hash, entry),
-                None => ledger.gone(hash).map(Gone::times).unwrap_or_default(),
+                Some(entry) => metadata.times_of(hash, entry),
+                None => metadata.gone(hash).map(Gone::times).unwrap_or_default(),
             };
             let is_over = entry.is_none_or(|entry| entry.is_expired(now_ms));
             let gone_before = match is_over {
-                true => times.end(now_ms).max(ledger.floor).next(),
+                true => times.end(now_ms).max(metadata.floor).next(),
                 false => Stamp::default(),
             };
             stamp = stamp.max(times.newest).max(gone_before).next();
@@ -450,28 +458,28 @@ impl Replica {
     }
 
     fn keep(&mut self, db: u8, life: &Life, stamp: Stamp) {
-        let ledger = &mut self.ledgers[usize::from(db)];
-        ledger.newest = ledger.newest.max(stamp);
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        metadata.newest = metadata.newest.max(stamp);
         if self.has_peers {
-            ledger.changed.insert(life.hash);
+            metadata.changed.insert(life.hash);
         }
         if !life.is_there {
-            ledger.beside.remove(&life.hash);
+            metadata.beside.remove(&life.hash);
             self.bury(db, life.hash, life.slot, life.times);
             return;
         }
-        if !ledger.gone.is_empty() {
-            ledger.gone.remove(&life.hash.place());
+        if !metadata.gone.is_empty() {
+            metadata.gone.remove(&life.hash.place());
         }
         if life.times.written == stamp {
-            if !ledger.beside.is_empty() {
-                ledger.beside.remove(&life.hash);
+            if !metadata.beside.is_empty() {
+                metadata.beside.remove(&life.hash);
             }
             return;
         }
         let mut beside = match life.begins {
             true => Beside::default(),
-            false => ledger.beside.remove(&life.hash).unwrap_or_default(),
+            false => metadata.beside.remove(&life.hash).unwrap_or_default(),
         };
         (beside.written, beside.touched) = (life.times.written, life.times.touched);
         if life.changes > 0 {
@@ -487,7 +495,7 @@ impl Replica {
             });
             counter.add(life, stamp, &mut self.rng);
         }
-        ledger.beside.insert(life.hash, beside);
+        metadata.beside.insert(life.hash, beside);
     }
 
     /// Remembers that a key is gone, for as long as another node may not have heard of it.
@@ -502,21 +510,21 @@ impl Replica {
             slot,
             since_s: (clock::steady_ms() / 1000) as u32,
         };
-        let ledger = &mut self.ledgers[usize::from(db)];
-        ledger.gone.insert(hash.place(), gone);
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        metadata.gone.insert(hash.place(), gone);
     }
 
     /// All keys of a database are gone.
     fn flushed(&mut self, db: u8, floor: Stamp) {
-        let ledger = &mut self.ledgers[usize::from(db)];
-        let floor = floor.max(ledger.floor);
-        let mut gone = std::mem::take(&mut ledger.gone);
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        let floor = floor.max(metadata.floor);
+        let mut gone = std::mem::take(&mut metadata.gone);
         gone.retain(|_, gone| gone.newest() > floor);
-        *ledger = Ledger {
+        *metadata = Metadata {
             floor,
             newest: floor,
             gone,
-            ..Ledger::default()
+            ..Metadata::default()
         };
     }
 }

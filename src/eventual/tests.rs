@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::*;
 use crate::catalog::{Catalog, Change};
 use crate::clock;
 use crate::command::{Listener, by_name};
 use crate::keyspace::{Events, OrderSlice};
 use crate::resp::{Args, Protocol, Span, encode};
 use crate::slot::{shard_of, slot_of};
+
+use super::*;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;
@@ -512,5 +513,5 @@ fn nothing_piles_up_for_a_redis_that_follows() {
     for line in ["set a 1", "incr a", "del a"] {
         room.ask_heard(0, line, &mut Followed);
     }
-    assert!(room.nodes[0].replicas[0].outlet.passed.is_empty());
+    assert!(room.nodes[0].replicas[0].sink.passed.is_empty());
 }

@@ -13,8 +13,8 @@ use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use crate::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_S, HTTP_FRAME_BYTES};
 
 use super::answer::Refusal;
+use super::connections::Asking;
 use super::site::{Room, Share};
-use super::visits::Asking;
 
 /// What a response carries.
 pub struct Payload {

@@ -6,9 +6,9 @@
 //! | file | what it does |
 //! |---|---|
 //! | `server.rs` | the thread, its sockets, and how long anybody may take |
-//! | `visits.rs` | who is connected, and who goes where too many are |
-//! | `door.rs` | whose requests are looked at: no page of another origin, nobody else without a password |
-//! | `guest.rs` | who makes a request, as the engine knows him: one of the ACL's users |
+//! | `connections.rs` | who is connected, and who goes where too many are |
+//! | `auth.rs` | whose requests are looked at: no page of another origin, nobody else without a password |
+//! | `session.rs` | who makes a request, as the engine knows him: one of the ACL's users |
 //! | `routes.rs` | which path is answered by what |
 //! | `api/` | keys, commands, messages |
 //! | `console/` | a page for people |
@@ -26,17 +26,17 @@
 
 mod answer;
 mod api;
+mod auth;
 mod body;
+mod connections;
 mod console;
-mod door;
-mod guest;
 mod health;
 mod json;
 mod limits;
 mod query;
 mod routes;
 mod server;
+mod session;
 mod site;
-mod visits;
 
 pub use server::Server;

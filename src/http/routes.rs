@@ -9,12 +9,12 @@ use hyper::{Method, Request, StatusCode};
 
 use super::answer::{Answer, Outcome, Refusal};
 use super::api::{self, Asked};
+use super::auth::Visitor;
 use super::body::Payload;
 use super::console::console;
-use super::door::{self, Visitor};
-use super::health;
 use super::query::Query;
 use super::site::Site;
+use super::{auth, health};
 
 /// What no browser is to do with an answer, whatever it holds.
 fn precautions() -> [(HeaderName, &'static str); 6] {
@@ -117,13 +117,13 @@ async fn route(site: &Site, visitor: Visitor, parts: Parts, body: Incoming) -> O
     }
     let query = Query::read(parts.uri.query())?;
     if matches!(place, Place::Alive | Place::Ready) {
-        door::check_origin(visitor, &parts)?;
+        auth::check_origin(visitor, &parts)?;
         return match place {
             Place::Alive => query.finish().map(|()| health::alive(site)),
             _ => health::ready(site, query).await,
         };
     }
-    let claim = door::look_at(site, visitor, &parts)?;
+    let claim = auth::look_at(site, visitor, &parts)?;
     let asked = Asked {
         site,
         claim,

@@ -27,11 +27,11 @@ use crate::rt::socket::set_patience;
 use crate::rt::{descriptors_max, stand_back};
 use crate::tls::Settings;
 
-use super::door::Visitor;
+use super::auth::Visitor;
+use super::connections::{ConnectionTable, Place};
 use super::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADER_S, HTTP_SILENCE_S};
 use super::routes::answer;
 use super::site::{Site, names_of};
-use super::visits::{Place, Visits};
 
 /// How often the files of the certificate are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -114,12 +114,12 @@ impl Server {
         let site = Rc::new(Site::new(node, self.names));
         let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
         // The clients of other ports, and the log, need descriptors as well.
-        let visits = Visits::new(HTTP_CONNECTIONS_MAX.min(descriptors_max() / 4));
+        let connections = ConnectionTable::new(HTTP_CONNECTIONS_MAX.min(descriptors_max() / 4));
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
                     let (site, certificate) = (site.clone(), certificate.clone());
-                    spawn_local(accept(listener, site, certificate, visits.clone()));
+                    spawn_local(accept(listener, site, certificate, connections.clone()));
                 }
                 Err(error) => tracing::error!("HTTP: {error}"),
             }
@@ -146,7 +146,7 @@ async fn accept(
     listener: tokio::net::TcpListener,
     site: Rc<Site>,
     certificate: Option<Rc<RefCell<Certificate>>>,
-    visits: Rc<Visits>,
+    connections: Rc<ConnectionTable>,
 ) {
     loop {
         let (socket, address) = match listener.accept().await {
@@ -159,7 +159,7 @@ async fn accept(
         };
         let (end, registration) = AbortHandle::new_pair();
         // One too many is closed.
-        if let Some(place) = visits.take(end) {
+        if let Some(place) = connections.take(end) {
             let server = certificate.as_ref().map(|one| one.borrow_mut().present());
             let greeted = greet(socket, address, server, site.clone(), place);
             spawn_local(Abortable::new(greeted, registration));

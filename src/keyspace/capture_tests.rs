@@ -342,7 +342,7 @@ fn capture_flushed_and_swapped(play: &mut Play) {
             let a = play.dice.below(6) as usize;
             let b = play.dice.below(6) as usize;
             play.keyspace
-                .swap(a, b, play.version, &mut Outlet::default());
+                .swap(a, b, play.version, &mut ChangeSink::default());
         }
         if slice % 5 == 0 {
             play.lend_or_return();

@@ -465,7 +465,7 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::keyspace::Gate;
+    use crate::keyspace::WriteHandle;
     use crate::value::Value;
 
     /// Whoever watches a key that is due already sees no change where it goes, however it goes.
@@ -525,7 +525,7 @@ mod tests {
         database.record_accesses(Recording::Recency);
         database.touch(b"read", begin_ms);
         database.touch(b"absent", begin_ms);
-        let write = |gate: Gate<'_>| gate.change_or_create_string(b"written").is_some();
+        let write = |gate: WriteHandle<'_>| gate.change_or_create_string(b"written").is_some();
         assert!(database.through(begin_ms, 2, write));
         let later_ms = begin_ms + 9000;
         for (key, idle) in [("read", Some(9)), ("written", Some(9)), ("left", None)] {

@@ -8,8 +8,8 @@
 //!   same on every replica: that is what WATCH compares, and how a checkpoint knows what changed
 //!   since it began.
 //! - Before a key changes, the checkpoint that is being written has its old image.
-//! - A command changes keys through the gate (`gate.rs`) and in no other way; it tells the outlet
-//!   (`outlet.rs`) what happened.
+//! - A command changes keys through the gate (`write_handle.rs`) and in no other way; it tells the outlet
+//!   (`change_sink.rs`) what happened.
 //! - Nothing a replica keeps depends on the order of the table; only SCAN, KEYS and RANDOMKEY,
 //!   which are reads, see it.
 //!
@@ -17,37 +17,37 @@
 
 mod access;
 mod capture;
+mod change_sink;
 mod changes;
 mod compact;
 mod database;
 mod digest;
 mod entry;
 mod expiry;
-mod gate;
 mod image;
 mod lent;
-mod outlet;
-mod passed;
 mod prefetch;
+mod propagation;
 mod reads;
 mod reload;
 mod table;
 mod tombstones;
 mod victims;
+mod write_handle;
 
 pub use access::Recording;
+pub use change_sink::{Change, ChangeSink, Event, Events};
 pub use compact::Compaction;
 pub use database::Database;
 pub use digest::OrderSlice;
 pub use entry::{Clock, Entry, EntryRef, Marks};
-pub use gate::{EntryMut, Gate, StringMut, ValueMut};
 pub use image::Slice;
 pub use lent::Lent;
-pub use outlet::{Change, Event, Events, Outlet};
-pub use passed::Passed;
 pub use prefetch::AHEAD;
+pub use propagation::Propagated;
 pub use table::{Hash64, SCAN_ORDER_BITS, Table};
 pub use victims::{Pool, Victim, Victims};
+pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 
 use crate::limits::DATABASES;
 
@@ -114,12 +114,12 @@ impl Keyspace {
     }
 
     /// Exchanges two databases (`SWAPDB`), which changes every key of both. O(1).
-    pub fn swap(&mut self, a: usize, b: usize, version: u64, outlet: &mut Outlet) {
+    pub fn swap(&mut self, a: usize, b: usize, version: u64, sink: &mut ChangeSink) {
         if a != b {
             self.databases.swap(a, b);
             for db in [a, b] {
                 self.databases[db].exchanged(version);
-                outlet.note_whole(Event::Swapped, db as u8);
+                sink.note_whole(Event::Swapped, db as u8);
             }
         }
     }
@@ -128,4 +128,4 @@ impl Keyspace {
 #[cfg(test)]
 mod capture_tests;
 #[cfg(test)]
-mod gate_tests;
+mod write_handle_tests;

@@ -9,7 +9,7 @@
 //! | checkpoint | one layer; other rows for long keys and values | at the first start (`checkpoint/migration.rs`) |
 //! | membership | no zones or witnesses | when read from the log; with the checkpoint |
 //! | log entry | same bytes, other results | tagged when read from the log ([`raft::ENTRY_VERSION`]) |
-//! | `DUMP` payload | a value image, not RDB | before `RESTORE` is logged (`command/keys/dump.rs`) |
+//! | `DUMP` payload | a value image, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
 //!
 //! # Replay
 //! The tag is replicated with the entry, so every node runs its commands with `Context::is_legacy`.

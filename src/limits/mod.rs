@@ -1,9 +1,9 @@
 //! Every bound of the product, once, with its reason.
 //!
 //! A bound that users may want to change is a setting instead (`config`). What nodes may take of each
-//! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `room.rs`,
+//! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `eviction.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
-//! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `follow.rs`,
+//! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `replicaof.rs`,
 //! all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
@@ -11,19 +11,19 @@
 mod apply;
 mod disk;
 mod eventual;
-mod follow;
+mod eviction;
 mod peers;
 mod pubsub;
-mod room;
+mod replicaof;
 mod scripts;
 
 pub use apply::*;
 pub use disk::*;
 pub use eventual::*;
-pub use follow::*;
+pub use eviction::*;
 pub use peers::*;
 pub use pubsub::*;
-pub use room::*;
+pub use replicaof::*;
 pub use scripts::*;
 
 /// Databases that `SELECT` reaches (Redis' default).
@@ -88,7 +88,7 @@ pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
 pub const CORES_MAX: usize = 128;
 
 /// Entries that the Raft core keeps in flight, and one more once the write of the last has ended
-/// where its commit is not about to follow (`node/order/pace.rs`): what comes while one is being synced
+/// where its commit is not about to follow (`node/order/group_commit.rs`): what comes while one is being synced
 /// forms the next. A second one under the disk would only split that batch (50 clients, each one
 /// request at a time: 16 commands an entry, not 25).
 pub const ENTRIES_IN_FLIGHT: usize = 1;
@@ -427,7 +427,7 @@ pub const CHECKPOINT_RUN_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const CHECKPOINT_RUN_PART: u64 = 32;
 
 /// Layers that a checkpoint may have on its base. A load reads all of them side by side, and sweeping
-/// them away must stay below what the store keeps free for it (`checkpoint/shelf.rs`).
+/// them away must stay below what the store keeps free for it (`checkpoint/database.rs`).
 pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
 /// Layers of a checkpoint together take at most the size of its base divided by this, before the next

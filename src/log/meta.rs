@@ -3,7 +3,7 @@
 //!
 //! A fjall database of its own, written by a thread of its own (fjall blocks), synced on every
 //! write. All of it is held in memory too, so that reading costs nothing. How many writes it has
-//! taken stands in it and in a [`Tally`] beside it, `DIRECTORY.count`. On a full disk it draws on a
+//! taken stands in it and in a [`WriteCounter`] beside it, `DIRECTORY.count`. On a full disk it draws on a
 //! [`Reserve`], and waits for space once that is used up.
 //!
 //! Not done here: anything large, and anything frequent.
@@ -19,13 +19,14 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bound
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use futures::channel::oneshot;
 
-use super::directory;
-use super::reserve::Reserve;
-use super::tally::Tally;
 use crate::database;
 use crate::error::Fatal;
 use crate::limits;
 use crate::rt;
+
+use super::directory;
+use super::reserve::Reserve;
+use super::write_counter::WriteCounter;
 
 type Rows = BTreeMap<String, Vec<u8>>;
 
@@ -68,8 +69,8 @@ impl Meta {
         })?;
         let count = rows.remove(COUNT).map_or(0, |row| count_of(&row));
         let beside = directory.with_extension("count");
-        let (tally, noted) =
-            Tally::open(&beside).map_err(|error| Fatal::io("opening", &beside, error))?;
+        let (write_counter, noted) =
+            WriteCounter::open(&beside).map_err(|error| Fatal::io("opening", &beside, error))?;
         if count < noted {
             return Err(Fatal::Corrupt {
                 what: format!(
@@ -78,7 +79,10 @@ impl Meta {
                 ),
             });
         }
-        let books = Books { count, tally };
+        let books = Books {
+            count,
+            write_counter,
+        };
         let rows = Arc::new(Mutex::new(rows));
         let (requests, inbox) = bounded(limits::META_REQUESTS_MAX);
         let thread = std::thread::Builder::new()
@@ -152,7 +156,7 @@ fn lock(rows: &Mutex<Rows>) -> MutexGuard<'_, Rows> {
 /// How many writes were taken, here and beside the store.
 struct Books {
     count: u64,
-    tally: Tally,
+    write_counter: WriteCounter,
 }
 
 /// A row of another length counts as none: it is never written.
@@ -210,7 +214,7 @@ fn work(
                 error.to_string()
             });
             if poison.is_none()
-                && let Err(error) = books.tally.note(books.count)
+                && let Err(error) = books.write_counter.note(books.count)
             {
                 // What it guards is on disk all the same.
                 tracing::warn!("the count of the meta store cannot be written: {error}");

@@ -20,7 +20,6 @@
 
 pub mod directory;
 pub mod fault;
-mod mark;
 mod memory;
 #[cfg_attr(feature = "sim", path = "simulated_meta.rs")]
 pub mod meta;
@@ -28,9 +27,10 @@ pub mod meta;
 mod reserve;
 pub mod rows;
 pub mod segment;
+mod shutdown_marker;
 mod signal;
 #[cfg(not(feature = "sim"))]
-mod tally;
+mod write_counter;
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use std::ptr::NonNull;
 use crate::limits::{SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX};
 use crate::resp::Error;
 
-use super::ledger;
+use super::budget;
 
 /// 64 GiB: far above what is loaded low, far below what the kernel places high.
 pub const BASE: usize = 0x10_0000_0000;
@@ -328,7 +328,7 @@ impl Header {
                 self.set_used(first, count, true);
                 return Some(first);
             }
-            ledger::spend(ledger::version().costs().hole);
+            budget::spend(budget::version().costs().hole);
             first = self.seek(end, PAGES_MAX, false);
         }
         None
@@ -397,8 +397,8 @@ pub unsafe extern "C" fn allocate(
     }
     if new > old {
         // More than the copying: what is made is looked at again when garbage is collected.
-        ledger::spend(ledger::version().costs().allocation);
-        ledger::spend_bytes(new);
+        budget::spend(budget::version().costs().allocation);
+        budget::spend_bytes(new);
     }
     if old > 0 && header.resize(place, old, new) {
         return block;
@@ -408,7 +408,7 @@ pub unsafe extern "C" fn allocate(
         if new <= old {
             return block;
         }
-        ledger::spend_all();
+        budget::spend_all();
         return std::ptr::null_mut();
     };
     // SAFETY: both blocks are of this region, apart from each other, and at least so long.

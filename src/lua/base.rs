@@ -1,9 +1,9 @@
 //! Functions of Lua's base library that are ours: those that Redis has otherwise, and those that could
 //! do harm.
 
+use super::budget;
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua, MULTIPLE};
-use super::ledger;
 use super::setup::is_locked;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
@@ -21,8 +21,8 @@ pub const OS: [(&str, Function); 1] = [("clock", clock)];
 /// Seconds since the script began, with a unit of work taken for a nanosecond: the same on every replica.
 extern "C-unwind" fn clock(lua: Lua) -> i32 {
     // As long as the system call that it stands for.
-    ledger::spend(100);
-    lua.push_number(ledger::spent() as f64 / 1e9);
+    budget::spend(100);
+    lua.push_number(budget::spent() as f64 / 1e9);
     1
 }
 
@@ -71,7 +71,7 @@ extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
 /// takes long.
 extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
     let option = match lua.kind(1) {
-        Kind::Absent | Kind::Nil => b"collect",
+        Kind::KeyMisses | Kind::Nil => b"collect",
         _ => lua.check_bytes(1),
     };
     lua.optional_integer(2, 0);
@@ -98,7 +98,7 @@ extern "C-unwind" fn collect_info(lua: Lua) -> i32 {
 
 extern "C-unwind" fn load_string(lua: Lua) -> i32 {
     lua.check_bytes(1);
-    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
+    if !matches!(lua.kind(2), Kind::KeyMisses | Kind::Nil) {
         lua.check_bytes(2);
         lua.set_top(2);
     } else {
@@ -111,7 +111,7 @@ extern "C-unwind" fn load_string(lua: Lua) -> i32 {
 /// The pieces come first, and then the text is read as a whole: nothing of a script runs while Lua is
 /// in the midst of compiling.
 extern "C-unwind" fn load(lua: Lua) -> i32 {
-    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
+    if !matches!(lua.kind(2), Kind::KeyMisses | Kind::Nil) {
         lua.check_bytes(2);
     } else {
         lua.set_top(1);
@@ -139,7 +139,7 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
             }
         }
         let piece = lua.bytes(-1).unwrap_or_default();
-        if piece.is_empty() || text.len() > ledger::version().source_bytes_max() {
+        if piece.is_empty() || text.len() > budget::version().source_bytes_max() {
             break;
         }
         text.put(piece);
@@ -155,7 +155,7 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
 /// itself does not hold on to the name (CVE-2025-49844).
 fn compile(lua: Lua) -> i32 {
     let source = lua.bytes(1).unwrap_or_default();
-    if source.len() > ledger::version().source_bytes_max() {
+    if source.len() > budget::version().source_bytes_max() {
         lua.push_nil();
         lua.push_bytes(b"chunk is too long");
         return 2;

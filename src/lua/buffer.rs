@@ -1,7 +1,7 @@
 //! Bytes that grow, in Lua's memory: bounded like all of it, and gone when something is raised.
 
+use super::budget;
 use super::ffi::Lua;
-use super::ledger;
 
 /// It has a place of its own on the stack, above which its user works.
 pub struct Buffer {
@@ -37,7 +37,7 @@ impl Buffer {
 
     /// Appends bytes. Raises where there is no memory.
     pub fn put(&mut self, bytes: &[u8]) {
-        ledger::spend_bytes(bytes.len());
+        budget::spend_bytes(bytes.len());
         self.reserve(bytes.len());
         // SAFETY: there is room, in a block that nobody else writes to.
         unsafe {
@@ -64,7 +64,7 @@ impl Buffer {
     /// Appends the last `period` bytes again and again, until there are `length` in all.
     pub fn fill(&mut self, period: usize, length: usize) {
         self.reserve(length.saturating_sub(self.length));
-        ledger::spend_bytes(length - self.length);
+        budget::spend_bytes(length - self.length);
         let mut known = period.min(self.length);
         while self.length < length && known > 0 {
             let more = known.min(length - self.length);

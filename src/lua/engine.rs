@@ -16,7 +16,7 @@ use super::ffi::{GLOBALS, Lua, MULTIPLE, Unprotected};
 use super::interface::{Input, Library, Server};
 use super::run::{self, Run, enter};
 use super::version::Version;
-use super::{ledger, reply, setup};
+use super::{budget, reply, setup};
 
 /// Where things are on the stack of each image.
 pub mod place {
@@ -74,7 +74,7 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     struct Running;
     impl Drop for Running {
         fn drop(&mut self) {
-            ledger::close();
+            budget::close();
             IS_RUNNING.set(false);
         }
     }
@@ -137,7 +137,7 @@ impl Engine {
         let known = self.bases.iter().position(|(known, _)| *known == base);
         if known.is_none() {
             self.arena.clear();
-            ledger::open(u64::MAX, base.version);
+            budget::open(u64::MAX, base.version);
             // SAFETY: the arena's allocator, in a region that stays.
             let lua = unsafe { Lua::new(allocate) };
             let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
@@ -159,11 +159,11 @@ impl Engine {
         add: impl FnOnce(Lua) -> Result<R, Error>,
     ) -> Result<(Image, R), Error> {
         let lua = self.restore(base)?;
-        ledger::open(base.version.compile_work_max(), base.version);
-        lua.set_hook(ledger::hook, ledger::HOOK_INSTRUCTIONS);
+        budget::open(base.version.compile_work_max(), base.version);
+        lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
         let added = add(lua);
-        let is_spent = ledger::is_spent();
-        ledger::close();
+        let is_spent = budget::is_spent();
+        budget::close();
         match added {
             _ if self.arena.is_full() => Err(errors::MEMORY),
             Err(_) if is_spent && !base.is_library => Err(errors::WORK),
@@ -193,8 +193,8 @@ impl Engine {
         };
         let lua = image.lua;
         self.arena.restore(&image.bytes, input.limits.memory_bytes);
-        ledger::open(input.limits.work, input.limits.version);
-        lua.set_hook(ledger::hook, ledger::HOOK_INSTRUCTIONS);
+        budget::open(input.limits.work, input.limits.version);
+        lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
         let mut run = Run {
             server,
             input,
@@ -216,8 +216,8 @@ impl Engine {
             }
         });
         let protocol = run.protocol;
-        let is_spent = ledger::is_spent();
-        ledger::close();
+        let is_spent = budget::is_spent();
+        budget::close();
         if self.arena.is_full() {
             Err(errors::out_of_memory(&input.limits))
         } else if is_spent {

@@ -10,7 +10,7 @@ use super::errors::{self, Failure, raise};
 use super::ffi::{GLOBALS, Kind, Lua, own};
 use super::interface::{Function, Library, ScriptFlags};
 use super::shebang::{BAD_NAME, is_name};
-use super::{ledger, redis, run};
+use super::{budget, redis, run};
 
 /// Where a library's tables are on the stack of its image, from `engine::place::SCRIPT` on: the
 /// functions by their names, and what was said of them.
@@ -225,7 +225,7 @@ pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library,
     }
     if lua.pcall(0, 0, 0) != 0 {
         let text = match Failure::read(lua, lua.top()) {
-            _ if ledger::is_spent() => "FUNCTION LOAD timeout".to_string(),
+            _ if budget::is_spent() => "FUNCTION LOAD timeout".to_string(),
             Failure::Raised { text, .. } => text,
             Failure::Broken(text) => format!("ERR {text}"),
         };

@@ -12,6 +12,7 @@ mod activity;
 mod arena;
 mod base;
 mod bits;
+mod budget;
 mod buffer;
 mod cache;
 mod engine;
@@ -19,7 +20,6 @@ mod errors;
 mod ffi;
 mod interface;
 mod json;
-mod ledger;
 mod library;
 mod msgpack;
 mod number;
@@ -132,7 +132,7 @@ fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
 }
 
 fn check_length(source: &[u8]) -> Result<(), Error> {
-    let bytes_max = ledger::version().source_bytes_max();
+    let bytes_max = budget::version().source_bytes_max();
     match source.len() <= bytes_max {
         true => Ok(()),
         false => Err(Error::new(format!(

@@ -1,8 +1,8 @@
 //! `cmsgpack`: MessagePack, as lua-cmsgpack 0.4 has it.
 
+use super::budget;
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua};
-use super::ledger;
 
 pub const FUNCTIONS: [(&str, Function); 4] = [
     ("pack", pack),
@@ -252,7 +252,7 @@ impl<'t> Reader<'t> {
     /// Puts the next value on the stack.
     fn value(&mut self, depth: i32) -> Read<()> {
         let lua = self.lua;
-        ledger::spend(4);
+        budget::spend(4);
         if depth == UNPACK_DEPTH_MAX || lua.check_stack(10) == 0 {
             lua.fail(
                 "stack overflow (too many return values at once; use unpack_one or unpack_limit \

@@ -1,7 +1,7 @@
 //! Lua's patterns. The same matches as Lua 5.1's own, but each step is counted, and items within items
 //! have a depth: the stock matcher can take for ever, and can overflow the stack.
 
-use super::ledger;
+use super::budget;
 
 /// Captures of one pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
@@ -62,7 +62,7 @@ impl<'t> Matcher<'t> {
     pub fn match_at(&mut self, from: usize) -> Found {
         (self.count, self.depth) = (0, 0);
         let found = self.items(from, 0);
-        ledger::spend(STEP_WORK * std::mem::take(&mut self.steps));
+        budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
         found
     }
 
@@ -85,8 +85,8 @@ impl<'t> Matcher<'t> {
         if self.steps < STEPS {
             return Ok(());
         }
-        ledger::spend(STEP_WORK * std::mem::take(&mut self.steps));
-        match ledger::is_spent() {
+        budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
+        match budget::is_spent() {
             true => Err(Refusal::Spent),
             false => Ok(()),
         }

@@ -6,9 +6,8 @@ use crate::resp::{Args, Error, Protocol, Reply, Span, format_double};
 
 use super::errors::{push as push_error, raise};
 use super::ffi::{Function, Kind, Lua};
-use super::reply;
 use super::run::{self, Run};
-use super::{activity, ledger};
+use super::{activity, budget, reply};
 
 /// Work of a call, whatever it does: about what it takes to get there and back.
 const CALL_WORK: u64 = 500;
@@ -54,7 +53,7 @@ const LEVELS: [(&str, f64); 4] = [
 pub fn add_loading(lua: Lua) {
     super::setup::add(lua, &[("log", log)]);
     add_numbers(lua, &LEVELS);
-    let (version, number) = ledger::version().redis_version();
+    let (version, number) = budget::version().redis_version();
     add_numbers(lua, &[("REDIS_VERSION_NUM", number.into())]);
     lua.push_bytes(version.as_bytes());
     lua.set_field(-2, c"REDIS_VERSION");
@@ -111,8 +110,8 @@ fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
             end: run.arguments.len() as u32,
         });
     }
-    ledger::spend(CALL_WORK);
-    ledger::spend_bytes(run.arguments.len());
+    budget::spend(CALL_WORK);
+    budget::spend_bytes(run.arguments.len());
     Ok(())
 }
 
@@ -144,7 +143,7 @@ fn call_server(lua: Lua) -> bool {
     run.reply = run
         .server
         .call(Args::new(&run.arguments, &run.spans), run.protocol);
-    ledger::spend(run.server.work());
+    budget::spend(run.server.work());
     run.calls += 1;
     if run.calls.is_multiple_of(CALLS_PER_CHECKPOINT) {
         activity::checkpoint();
@@ -215,8 +214,8 @@ extern "C-unwind" fn log(lua: Lua) -> i32 {
         }
         run.arguments.extend_from_slice(bytes);
     }
-    ledger::spend(CALL_WORK);
-    ledger::spend_bytes(run.arguments.len());
+    budget::spend(CALL_WORK);
+    budget::spend_bytes(run.arguments.len());
     run.server.log(level as u8, &run.arguments);
     0
 }
@@ -227,7 +226,7 @@ extern "C-unwind" fn sha1_hex(lua: Lua) -> i32 {
     }
     let bytes = lua.bytes(1).unwrap_or_default();
     // A byte takes some 2 ns.
-    ledger::spend(bytes.len() as u64 / 2);
+    budget::spend(bytes.len() as u64 / 2);
     let mut digits = [0; 40];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
         let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];

@@ -8,7 +8,7 @@ use super::ffi::{
 use super::reply::FIELDS;
 use super::version::Version;
 use super::{
-    base, bits, engine, errors, json, ledger, library, msgpack, packing, random, redis, text,
+    base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, text,
 };
 
 /// Globals that scripts do not have: what reads files, writes to the terminal, or could have a function
@@ -131,7 +131,7 @@ fn open_libraries(lua: Lua) {
     redis::add_shared(lua);
     add(lua, &redis::FUNCTIONS);
     set_api(lua, GLOBALS);
-    if ledger::version() != Version::V1 {
+    if budget::version() != Version::V1 {
         lua.new_table(0, 1);
         add(lua, &base::OS);
         lua.set_field(GLOBALS, c"os");
@@ -165,7 +165,7 @@ fn open_libraries(lua: Lua) {
 
 /// Pops the table on top of the stack into `globals`, as `redis` and, as Valkey names it, `server`.
 pub fn set_api(lua: Lua, globals: i32) {
-    if ledger::version() != Version::V1 {
+    if budget::version() != Version::V1 {
         lua.push_value(-1);
         lua.set_field(globals, c"server");
     }

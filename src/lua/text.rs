@@ -2,9 +2,9 @@
 
 use memchr::memmem;
 
+use super::budget;
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua, own};
-use super::ledger;
 use super::pattern::{Capture, Matcher, Refusal, until_zero};
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
@@ -37,9 +37,9 @@ fn search(lua: Lua, is_find: bool) -> i32 {
     let is_plain = || lua.is_true(4) || !until_zero(pattern).iter().any(|b| SPECIAL.contains(b));
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
-        ledger::spend_search(found.unwrap_or(text.len() - from));
+        budget::spend_search(found.unwrap_or(text.len() - from));
         // The pattern was looked at byte by byte.
-        ledger::spend(pattern.len() as u64);
+        budget::spend(pattern.len() as u64);
         match found {
             None => lua.push_nil(),
             Some(at) => {

@@ -25,41 +25,23 @@
 //!
 //! Not done here: sockets (`server/`), an application's calls (`embed/`), agreement (`raft/`).
 
-mod blocking;
-mod client;
-mod client_view;
 mod cluster;
 mod core;
-mod eventual;
-mod feed;
-mod followed;
-mod layout;
+mod event_loop;
 mod order;
-mod pubsub;
 mod raft_core;
-mod replicas;
+mod raft_status;
 mod request;
-mod standing;
-mod tracking;
-mod turn;
-mod window;
 
-pub use blocking::Wait;
-pub use client::{Client, Clients};
-pub use client_view::ClientView;
 pub use cluster::view::{Change, ClusterCounters, ClusterView, DigestView, Indexes, MemberView};
 pub use core::engine::Engine;
 pub use core::event::Event;
 pub use core::message::Message;
-pub use core::presence::Presence;
-pub use feed::{Feed, FeedReader};
-pub use followed::FollowReport;
-pub use layout::Layout;
-pub use order::sequencer::Sequencer;
-pub use raft_core::recover;
-pub use replicas::Replica;
-pub use request::dispatch::{Flow, Resolved};
+pub use core::shared::Shared;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
-pub use turn::simulated;
-pub use turn::{Core, Front, Running, start};
+pub use event_loop::simulated;
+pub use event_loop::{Core, Front, Running, start};
+pub use order::sequencer::Sequencer;
+pub use raft_core::recover;
+pub use request::dispatch::{Flow, Resolved};

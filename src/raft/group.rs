@@ -1,7 +1,6 @@
 //! A Raft group's handle: start it, propose to it, read, change its members, ask how it stands.
 
 mod apply_lag;
-mod conduct;
 mod followers;
 mod follows;
 mod install;
@@ -12,10 +11,11 @@ mod reads;
 mod retention;
 mod serve;
 mod stall;
-mod standing;
 mod start;
 mod state;
+mod status;
 mod transfer;
+mod vote_state;
 mod watch;
 
 use std::cell::Cell;
@@ -31,23 +31,24 @@ use openraft::errors::Fatal as RaftFatal;
 use super::applier::{Applier, CheckpointMeta};
 use super::machine::Machine;
 pub use super::member::Member;
-use super::pending_io::PendingIo;
-use super::proposals::Proposals;
-use super::types::{LeaderId, Outcome, Place, Proposal, Types};
 use crate::error::Unavailable;
 use crate::limits::PROPOSAL_PART_BYTES;
 use crate::log::Log;
 
-use conduct::Conduct;
+use super::pending_io::PendingIo;
+use super::proposals::Proposals;
+use super::types::{LeaderId, Outcome, Place, Proposal, Types};
+
 pub use followers::MemberCopy;
 pub use follows::Allegiance;
 use follows::Voters;
 pub use membership::{ChangeError, refuse_witnesses};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
-pub use standing::Standing;
 pub(super) use start::write_membership;
 pub use state::{MemberState, Role, State};
+pub use status::Status;
+use vote_state::VoteState;
 
 /// Why a node that has not joined a cluster cannot write a checkpoint.
 pub const NOTHING_APPLIED: &str = "nothing is applied yet";
@@ -64,7 +65,7 @@ pub struct Group {
     log: Weak<dyn Log>,
     pending: Rc<PendingIo>,
     stopping: Rc<Cell<bool>>,
-    conduct: Rc<Conduct>,
+    vote_state: Rc<VoteState>,
     voters: Rc<Voters>,
 }
 
@@ -103,7 +104,7 @@ impl Group {
         if self.proposals.is_poisoned() {
             return Err(self.down());
         }
-        if self.conduct.handing_over.get() {
+        if self.vote_state.handing_over.get() {
             return Err(Unavailable::NoLeader);
         }
         let (mut payload, mut place) = (payload, Place::Whole);

@@ -37,6 +37,7 @@ mod applier;
 mod codec;
 #[cfg(test)]
 pub mod conformance;
+mod force_new_cluster;
 mod group;
 mod machine;
 mod member;
@@ -48,19 +49,18 @@ pub mod probe;
 mod proposals;
 mod runtime;
 mod store;
-mod survivor;
 #[cfg(test)]
 pub mod tests;
 mod types;
 mod wire;
 
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
+pub use force_new_cluster::Remains;
 pub use group::{
     Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
-    NOTHING_APPLIED, Role, Standing, State, refuse_witnesses,
+    NOTHING_APPLIED, Role, State, Status, refuse_witnesses,
 };
 pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
-    TransportCounters, TransportOptions,
+    TransportCounters, TransportOptions, answer,
 };
-pub use survivor::Remains;

@@ -2,9 +2,9 @@
 
 use crate::value::EncodingLimits;
 
+use super::custom::MODULE;
 use super::file::{Entry, Item};
 use super::kinds::{self, Dialect, Fate};
-use super::own::MODULE;
 use super::reader::put_length;
 use super::receiver::{Loss, Receiver};
 use super::value::read_value;

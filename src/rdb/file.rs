@@ -21,8 +21,8 @@ use std::io::Read;
 
 use crate::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
 
+use super::custom::{MODULE_CHARACTERS, MODULE_ID};
 use super::kinds::{self, Dialect, Fate, Kind, Shape};
-use super::own::{MODULE_CHARACTERS, MODULE_ID};
 use super::packed::listpack;
 use super::reader::{Reader, put_length};
 use super::source::{Copied, Damage, Source};

@@ -21,19 +21,19 @@
 //! - Whatever bytes come, an error says where they go wrong, and no more memory is taken than they account
 //!   for: at most [`INFLATION_MAX`] times their length besides [`crate::limits::BULK_BYTES_MAX`].
 //! - A value that this build cannot hold (a module's) is skipped and named, never half taken. An application's own
-//!   is written as a module's (`own.rs`).
+//!   is written as a module's (`custom.rs`).
 //!
 //! Not done here: what is done with keys and values (`command/`, `moving/`).
 
 mod active_times;
 mod annotate;
 mod convert;
+mod custom;
 pub mod file;
 #[cfg(test)]
 mod file_tests;
 mod kinds;
 mod lzf;
-mod own;
 mod packed;
 mod reader;
 mod receiver;
@@ -48,9 +48,9 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use annotate::{AUX_VERSION, Annotator};
 pub use convert::Converter;
+pub use custom::why_not_own;
 pub use file::{Entry, FileReader, Item, LeftOut};
 pub use kinds::Dialect;
-pub use own::why_not_own;
 pub use reader::{Reader, put_length, put_string};
 pub use receiver::{Loss, Receiver};
 pub use source::Damage;

@@ -12,7 +12,7 @@
 
 use crate::value::{Group, Stream, StreamId, StreamRules, ValueRef};
 
-use super::own::MODULE;
+use super::custom::MODULE;
 use super::write::{
     COUNTED_STREAM, EXACT_STREAM, FULL_STREAM, HASH_METADATA, IDEMPOTENT_STREAM, STREAM,
     VALKEY_EXPIRING_HASH,
@@ -232,7 +232,7 @@ impl Receiver {
     #[inline]
     pub fn check(self, value: ValueRef<'_>, lose: &mut dyn FnMut(Loss)) -> bool {
         match value {
-            ValueRef::Own(_) if self != Receiver::Lossless => {
+            ValueRef::Custom(_) if self != Receiver::Lossless => {
                 lose(Loss::CustomType);
                 return false;
             }

@@ -5,8 +5,8 @@ use crate::resp::{parse_double, parse_int};
 use crate::value::{EncodingLimits, Hash, Kind, List, Set, SortedSet, StreamRules, Text, Value};
 
 use super::INFLATION_MAX;
+use super::custom::{MODULE, read_own};
 use super::kinds::Dialect;
-use super::own::{MODULE, read_own};
 use super::packed::{intset, listpack, ziplist, zipmap};
 use super::reader::Reader;
 use super::stream::{Layout, stream};
@@ -356,7 +356,7 @@ mod tests {
                     .collect()
             }
             Value::Stream(stream) => show_stream(stream),
-            Value::Own(own) => vec![own.name().to_string()],
+            Value::Custom(own) => vec![own.name().to_string()],
         };
         words.join(" ")
     }

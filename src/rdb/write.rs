@@ -7,8 +7,8 @@ use crate::value::{
     ValueRef,
 };
 
+use super::custom::{MODULE, write_own};
 use super::lzf::Packer;
-use super::own::{MODULE, write_own};
 use super::packed::Listpack;
 use super::reader::{put_length, put_number, put_string};
 use super::receiver::Receiver;
@@ -125,7 +125,7 @@ pub(super) fn kind_of(value: ValueRef<'_>, form: Form) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::Hash(hash) => kind_of_hash(hash, form),
         ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Own(_) => MODULE,
+        ValueRef::Custom(_) => MODULE,
         ValueRef::Stream(stream) => kind_of_stream(stream, form),
     }
 }
@@ -177,7 +177,7 @@ pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) 
             }
         }
         ValueRef::Stream(stream) => write_stream(stream, form, out),
-        ValueRef::Own(own) => write_own(own, out),
+        ValueRef::Custom(own) => write_own(own, out),
     }
 }
 

@@ -3,17 +3,18 @@
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
+use crate::client::Client;
 use crate::limits::TURNED_AWAY_MAX;
-use crate::node::{Client, Engine};
+use crate::node::Engine;
 use crate::resp::Protocol;
 use crate::rt::Ring;
 use crate::rt::socket::Socket;
 use crate::session::Session;
 
-use super::arrivals::Arrival;
-use super::comings::Coming;
 use super::connection::Connection;
 use super::connections::{Connections, PLACES_MAX};
+use super::events::ConnectionEvent;
+use super::handoff::Handoff;
 use super::listener::Door;
 use super::transport::Transport;
 
@@ -76,18 +77,18 @@ impl Connections {
             .map(|one| &mut one.door)
         {
             Some(Door::Secured(handshakes)) => {
-                let arrivals = self.arrivals.clone();
+                let handoffs = self.handoffs.clone();
                 let receiver = move |socket, session| {
-                    arrivals.push(Arrival::Secured(socket, session));
+                    handoffs.push(Handoff::Secured(socket, session));
                 };
                 handshakes.begin(socket.into(), Box::new(receiver));
             }
             Some(Door::Local(local)) => {
                 let (core, path) = local.next();
-                core.push(Arrival::Local(socket, path));
+                core.push(Handoff::Local(socket, path));
             }
             Some(Door::Plain) | None => {
-                self.begin(ring, Arrival::Plain(socket), now_ms);
+                self.begin(ring, Handoff::Plain(socket), now_ms);
             }
         }
     }
@@ -95,9 +96,9 @@ impl Connections {
     /// Serves those that other threads handed over. Answers whether there were any.
     #[cold]
     pub(super) fn take_arrivals(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
-        let arrivals = self.arrivals.take();
-        let any = !arrivals.is_empty();
-        for arrival in arrivals {
+        let handoffs = self.handoffs.take();
+        let any = !handoffs.is_empty();
+        for arrival in handoffs {
             // Who comes too late finds a closed door.
             if self.closing {
                 continue;
@@ -127,11 +128,11 @@ impl Connections {
     }
 
     /// Answers what the connection is known by; nothing where it is not kept.
-    fn begin(&mut self, ring: &Ring, arrival: Arrival, now_ms: u64) -> Option<u64> {
+    fn begin(&mut self, ring: &Ring, arrival: Handoff, now_ms: u64) -> Option<u64> {
         let (socket, session, path) = match arrival {
-            Arrival::Plain(socket) => (socket, None, None),
-            Arrival::Secured(socket, session) => (socket.into(), Some(session), None),
-            Arrival::Local(socket, path) => (socket, None, Some(path)),
+            Handoff::Plain(socket) => (socket, None, None),
+            Handoff::Secured(socket, session) => (socket.into(), Some(session), None),
+            Handoff::Local(socket, path) => (socket, None, Some(path)),
         };
         let socket = Socket::accepted(socket, self.limits.keepalive_s);
         let refusal = if self.limits.protected
@@ -183,7 +184,7 @@ impl Connections {
         }
         if connection.is_client {
             let session = &connection.client.session;
-            let opened = || Coming::Opened(session.id, session.address.clone());
+            let opened = || ConnectionEvent::Opened(session.id, session.address.clone());
             self.everywhere.tell(opened);
         }
         let id = self.keep(connection);

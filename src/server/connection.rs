@@ -1,8 +1,10 @@
 //! One connection: what came, the client that asked, its replies, and its end.
 
+use crate::client::Client;
 use crate::clock;
 use crate::limits::{INPUT_BYTES_PAUSE, LINGER_SILENCE_MS, OUTPUT_BYTES_PAUSE};
-use crate::node::{Client, Engine, Flow, Replica};
+use crate::node::{Engine, Flow};
+use crate::psync::Replica;
 use crate::rt::Ring;
 use crate::session::Role;
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::client::Wait;
 use crate::metrics::Counters;
-use crate::node::Wait;
 
-use super::arrivals::Arrivals;
-use super::comings::Coming;
 use super::connection::Connection;
+use super::events::ConnectionEvent;
 use super::everywhere::{Everywhere, Memory};
+use super::handoff::HandoffQueue;
 use super::limits::Limits;
 use super::listener::Listener;
 use super::requests::Wire;
@@ -20,7 +20,7 @@ pub(super) const PLACES_MAX: usize = 1 << 24;
 /// The connections of one core, and its listeners.
 pub struct Connections {
     pub(super) listeners: Vec<Listener>,
-    pub(super) arrivals: Arrivals,
+    pub(super) handoffs: HandoffQueue,
     pub(super) places: Vec<Place>,
     free: Vec<u32>,
     pub(super) count: usize,
@@ -84,18 +84,18 @@ pub(super) fn id_of(place: usize, generation: u32) -> u64 {
 
 impl Connections {
     /// The connections of one core, accepted on `listeners` once the node serves, or handed over by
-    /// `arrivals`. `everywhere` is what
+    /// `handoffs`. `everywhere` is what
     /// all cores count together; `service`, where the process is one, is told by all.
     pub fn new(
         listeners: Vec<Listener>,
-        arrivals: Arrivals,
+        handoffs: HandoffQueue,
         limits: Limits,
         everywhere: Everywhere,
         service: Option<Arc<Service>>,
     ) -> Self {
         Connections {
             listeners,
-            arrivals,
+            handoffs,
             places: Vec::new(),
             free: Vec::new(),
             count: 0,
@@ -177,7 +177,7 @@ impl Connections {
         self.turned_away -= usize::from(connection.turned_away);
         if connection.is_client {
             self.everywhere.leave();
-            let closed = || Coming::Closed(connection.client.session.id);
+            let closed = || ConnectionEvent::Closed(connection.client.session.id);
             self.everywhere.tell(closed);
         }
     }

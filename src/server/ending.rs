@@ -2,9 +2,9 @@
 
 use crate::limits::{LINGER_MS, LINGER_SILENCE_MS, TURNED_AWAY_MAX};
 
-use super::comings::Coming;
 use super::connection::Phase;
 use super::connections::{Connections, id_of};
+use super::events::ConnectionEvent;
 
 impl Connections {
     /// Brings connections that end a step further, and lets go of those that are through.
@@ -41,7 +41,7 @@ impl Connections {
                     self.turned_away += usize::from(!was_counted);
                     if was_client {
                         self.everywhere.leave();
-                        self.everywhere.tell(|| Coming::Closed(client));
+                        self.everywhere.tell(|| ConnectionEvent::Closed(client));
                     }
                     continue;
                 }

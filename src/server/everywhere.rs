@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::limits::CLIENT_BYTES_UNTOLD;
 
-use super::comings::{Coming, Comings};
+use super::events::{ConnectionEvent, ConnectionEvents};
 
 /// Shared by all cores.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +19,7 @@ struct Counts {
     clients: AtomicUsize,
     bytes: AtomicUsize,
     is_watched: AtomicBool,
-    watching: Mutex<Vec<Weak<Comings>>>,
+    watching: Mutex<Vec<Weak<ConnectionEvents>>>,
 }
 
 impl Everywhere {
@@ -33,20 +33,20 @@ impl Everywhere {
     }
 
     /// Connections that come and go from now on, as long as somebody has this.
-    pub fn watch(&self) -> Arc<Comings> {
-        let comings = Arc::<Comings>::default();
+    pub fn watch(&self) -> Arc<ConnectionEvents> {
+        let connection_events = Arc::<ConnectionEvents>::default();
         let mut watching = self
             .0
             .watching
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        watching.push(Arc::downgrade(&comings));
+        watching.push(Arc::downgrade(&connection_events));
         self.0.is_watched.store(true, Ordering::Relaxed);
-        comings
+        connection_events
     }
 
     /// Tells those who watch.
-    pub(super) fn tell(&self, coming: impl FnOnce() -> Coming) {
+    pub(super) fn tell(&self, coming: impl FnOnce() -> ConnectionEvent) {
         if !self.0.is_watched.load(Ordering::Relaxed) {
             return;
         }

@@ -1,10 +1,11 @@
 //! What the core's main task and the engine ask of connections.
 
 use crate::acl::User;
+use crate::client::{Client, ClientView, Clients, Wait};
 use crate::config::{Config, Name};
 use crate::limits::BUFFERS_KEPT_MS;
 use crate::metrics::Counters;
-use crate::node::{Client, ClientView, Clients, Engine, Front, Wait};
+use crate::node::{Engine, Front};
 use crate::rt::{Completion, Ring};
 use crate::session::Role;
 use crate::tls::Settings;
@@ -175,7 +176,7 @@ impl Front for Connections {
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let mut any = self.listen_again(ring);
-        if self.arrivals.has_any() {
+        if self.handoffs.has_any() {
             any |= self.take_arrivals(ring, engine);
         }
         any | self.take_waiting(engine) | self.listen_again(ring)
@@ -188,7 +189,7 @@ impl Front for Connections {
             || !self.gone.is_empty()
             || self.answered
             || self.looks_again
-            || self.arrivals.has_any()
+            || self.handoffs.has_any()
     }
 
     fn flush(&mut self, ring: &Ring, now_ms: u64) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::tls::Handshakes;
 
-use super::arrivals::Arrivals;
+use super::handoff::HandoffQueue;
 
 /// A socket that listens.
 pub struct Listener {
@@ -36,13 +36,13 @@ impl Door {
 /// A Unix socket. The kernel cannot spread its connections among several listeners, so one core accepts for all.
 pub(super) struct Local {
     path: Arc<str>,
-    cores: Vec<Arrivals>,
+    cores: Vec<HandoffQueue>,
     next: usize,
 }
 
 impl Local {
     /// Whose turn it is to serve a connection, and the socket's path.
-    pub fn next(&mut self) -> (&Arrivals, Arc<str>) {
+    pub fn next(&mut self) -> (&HandoffQueue, Arc<str>) {
         self.next = (self.next + 1) % self.cores.len();
         (&self.cores[self.next], self.path.clone())
     }
@@ -71,7 +71,7 @@ impl Listener {
     }
 
     /// `cores` are those that serve clients, at least one.
-    pub(super) fn local(socket: OwnedFd, path: &str, cores: &[Arrivals]) -> Listener {
+    pub(super) fn local(socket: OwnedFd, path: &str, cores: &[HandoffQueue]) -> Listener {
         let (path, cores) = (path.into(), cores.to_vec());
         Listener {
             socket,

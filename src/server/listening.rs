@@ -9,7 +9,7 @@ use crate::error::{Fatal, advice};
 use crate::rt::socket;
 use crate::tls::{Handshakes, Settings};
 
-use super::arrivals::Arrivals;
+use super::handoff::HandoffQueue;
 use super::listener::Listener;
 
 /// Where a node's clients connect.
@@ -59,7 +59,7 @@ impl Listening {
     ///
     /// # Errors
     /// Which address cannot be had.
-    pub fn open(&self, is_first: bool, all: &[Arrivals]) -> Result<Vec<Listener>, Fatal> {
+    pub fn open(&self, is_first: bool, all: &[HandoffQueue]) -> Result<Vec<Listener>, Fatal> {
         let open = |address: &SocketAddr| {
             socket::listen(*address, self.backlog).map_err(|error| cannot_listen(*address, &error))
         };

@@ -238,7 +238,7 @@ impl Shard {
             others: &mut [],
             catalog: &self.catalog,
             revised: &mut self.revised,
-            outlet: &mut self.outlet,
+            sink: &mut self.sink,
         };
         let mut context = command.context(&mut self.keyspace, means, rng, place);
         let caller = command.caller;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::checkpoint::{Feeder, Supply};
+use crate::checkpoint::{Feeder, SnapshotReader};
 use crate::keyspace::OrderSlice;
 use crate::limits::CORES_MAX;
 use crate::resp::Protocol;
@@ -31,7 +31,7 @@ pub struct Delivery {
     /// [`Host::digested`]: super::Host::digested
     pub digest: Option<OrderSlice>,
     /// The keyspace becomes what this holds: the state at `index`, from another node.
-    pub replace: Option<Arc<Supply>>,
+    pub replace: Option<Arc<SnapshotReader>>,
 }
 
 /// The commands of one core in an entry.

@@ -8,7 +8,7 @@ use crate::command::mutation::Trailer;
 use crate::command::{
     At, CATALOG, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run, user_or_nobody,
 };
-use crate::keyspace::{Change, Events, Keyspace, OrderSlice, Outlet};
+use crate::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
 use crate::metrics::Timing;
 use crate::resp::{Args, Protocol, Reply, encode};
 use crate::value::Digest;
@@ -115,7 +115,7 @@ pub(super) struct Means<'c> {
     pub others: &'c mut [Keyspace],
     pub catalog: &'c Catalog,
     pub revised: &'c mut Option<Arc<Catalog>>,
-    pub outlet: &'c mut Outlet,
+    pub sink: &'c mut ChangeSink,
 }
 
 /// Hears what a caller's command does, and what the commands inside of it do.
@@ -186,7 +186,7 @@ impl Command<'_> {
             others: means.others,
             catalog: means.catalog,
             revised: means.revised,
-            outlet: means.outlet,
+            sink: means.sink,
             db: self.head.db as usize,
             now_ms: self.now_ms,
             keys_ms: self.now_ms,
@@ -250,7 +250,7 @@ impl Shard {
             others,
             catalog: &self.catalog,
             revised: &mut self.revised,
-            outlet: &mut self.outlet,
+            sink: &mut self.sink,
         };
         let mut context = command.context(&mut self.keyspace, means, rng, place);
         let caller = command.caller;

@@ -30,7 +30,7 @@ mod gathered;
 mod heard;
 mod loan;
 mod order;
-mod passed;
+mod propagation;
 mod replace;
 mod wait;
 mod waiting;

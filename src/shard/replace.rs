@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::checkpoint::{Supplied, Supply};
+use crate::checkpoint::{SnapshotPart, SnapshotReader};
 
 use super::execute::Host;
 use super::worker::Shard;
@@ -17,7 +17,7 @@ pub enum Replaced {
     /// A chunk was taken in.
     Chunk,
     /// There is nothing to take in: go on when the supply is ready for this shard.
-    NotYet(Arc<Supply>),
+    NotYet(Arc<SnapshotReader>),
     /// The new keyspace is whole, on every shard, and work goes on; or the shard has a fault.
     End,
 }
@@ -56,8 +56,8 @@ impl Shard {
             return Replaced::Nothing;
         };
         match supply.take(self.id) {
-            Supplied::NotYet => return Replaced::NotYet(supply),
-            Supplied::Chunk(chunk) => match self.install_chunk(&chunk) {
+            SnapshotPart::NotYet => return Replaced::NotYet(supply),
+            SnapshotPart::Chunk(chunk) => match self.install_chunk(&chunk) {
                 Ok(()) => return Replaced::Chunk,
                 Err(error) => {
                     let why = format!("the checkpoint that was received: {error}");
@@ -65,8 +65,8 @@ impl Shard {
                     self.fault = Some(why);
                 }
             },
-            Supplied::Failed(why) => self.fault = Some(why),
-            Supplied::Whole => {
+            SnapshotPart::Failed(why) => self.fault = Some(why),
+            SnapshotPart::Whole => {
                 self.replacing = false;
                 if let Some(delivery) = self.stream.front() {
                     let index = delivery.index;

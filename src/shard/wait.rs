@@ -222,7 +222,7 @@ impl Shard {
             others: &mut [],
             catalog: &self.catalog,
             revised: &mut self.revised,
-            outlet: &mut self.outlet,
+            sink: &mut self.sink,
         };
         let (place, mut rng) = ((self.id, self.shards), Rng::new(command.seed));
         let context = command.context(&mut self.keyspace, means, &mut rng, place);

@@ -10,10 +10,12 @@ use std::time::Instant;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::command::{
-    Context, Reach, Rng, Spec, by_id, each_place, is_refused_by_replica, mutation, own,
+    Context, Reach, Rng, Spec, by_id, custom, each_place, is_refused_by_replica, mutation,
 };
 use crate::config::First;
-use crate::keyspace::{AHEAD, Compaction, Keyspace, OrderSlice, Outlet, Pool, Recording, Victims};
+use crate::keyspace::{
+    AHEAD, ChangeSink, Compaction, Keyspace, OrderSlice, Pool, Recording, Victims,
+};
 use crate::limits::DATABASES;
 use crate::resp::{Reply, Span};
 use crate::rt::allocator;
@@ -41,7 +43,7 @@ pub struct Shard {
     pub(super) catalog: Arc<Catalog>,
     /// The catalog as the command that runs now leaves it, where it changes it.
     pub(super) revised: Option<Arc<Catalog>>,
-    pub(super) outlet: Outlet,
+    pub(super) sink: ChangeSink,
     /// What reads draw from.
     pub(super) draws: Rng,
     pub(super) stream: VecDeque<Arc<Delivery>>,
@@ -108,7 +110,7 @@ impl Shard {
             keyspace: Keyspace::new(seed),
             catalog: Arc::default(),
             revised: None,
-            outlet: Outlet::default(),
+            sink: ChangeSink::default(),
             draws: Rng::new(clock::now_us().wrapping_add(id as u64)),
             stream: VecDeque::new(),
             cursor: Cursor::default(),
@@ -303,8 +305,8 @@ impl Shard {
     /// Takes a sample of the keys that were read since the last call, with their databases; begins to take
     /// one where they `are_wanted`.
     pub fn take_reads(&mut self, are_wanted: bool) -> Vec<(u8, Box<[u8]>)> {
-        self.outlet.reads.are_wanted = are_wanted;
-        self.outlet.reads.take()
+        self.sink.reads.are_wanted = are_wanted;
+        self.sink.reads.take()
     }
 
     /// Looks for keys whose removal frees `bytes` bytes, as the policy has it. None where the keyspace is
@@ -337,7 +339,7 @@ impl Shard {
             catalog: &self.catalog,
             revised: &mut self.revised,
             user: None,
-            outlet: &mut self.outlet,
+            sink: &mut self.sink,
             db,
             now_ms,
             keys_ms: now_ms,
@@ -416,7 +418,7 @@ impl Shard {
             );
         }
         if let Some((_, spec)) = found
-            && let Some(name) = own::lacking(spec, bytes)
+            && let Some(name) = custom::lacking(spec, bytes)
         {
             self.fault = Some(format!(
                 "the log holds the command '{name}' of an application, which this one has not registered: \

@@ -28,7 +28,7 @@
 //! A change of this layout bumps the version byte of the checkpoint.
 
 use super::field::{ImageError, ImageReader, put_field};
-use super::{Hash, Kind, List, Own, Set, SortedSet, Stream, StringRef, Text, Value, ValueRef};
+use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueRef};
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -67,7 +67,7 @@ impl ValueRef<'_> {
                 out.push(stream.idempotency().map_or(STREAM, |_| IDEMPOTENT_STREAM));
                 stream.write_image(out);
             }
-            ValueRef::Own(own) => {
+            ValueRef::Custom(own) => {
                 out.push(OWN);
                 own.write_image(out);
             }
@@ -104,7 +104,7 @@ impl Value {
             SORTED_SET => SortedSet::read_image(reader).map(Kind::into_value),
             STREAM => Stream::read_image(reader).map(Kind::into_value),
             IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(Kind::into_value),
-            OWN => Own::read_image(reader).map(Kind::into_value),
+            OWN => Custom::read_image(reader).map(Kind::into_value),
             _ => Err(ImageError("unknown kind")),
         }
     }

@@ -16,6 +16,7 @@
 //! Not done here: what commands make of them (`command/`), and expiry (`keyspace/`).
 
 pub mod chunk;
+pub mod custom;
 mod digest;
 mod encoding;
 mod expiries;
@@ -27,7 +28,6 @@ mod list;
 mod member;
 mod members;
 mod order;
-pub mod own;
 mod packed;
 mod sample;
 mod set;
@@ -36,6 +36,7 @@ mod text;
 mod view;
 mod zset;
 
+pub use custom::{Custom, CustomType};
 pub use digest::{DIGEST_BYTES, Digest};
 pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::Extended;
@@ -44,7 +45,6 @@ pub use hash::{Fields, Hash};
 pub use image::string_of_image;
 pub use list::List;
 pub use member::Member;
-pub use own::{Own, OwnType};
 pub use set::Set;
 pub use stream::{
     Claim, Claimed, Consumer, Cut, Group, Idempotency, Pending, References, Stream, StreamEntry,
@@ -64,7 +64,7 @@ pub enum Value {
     SortedSet(SortedSet),
     Stream(Box<Stream>),
     /// Of an application.
-    Own(Box<Own>),
+    Custom(Box<Custom>),
 }
 
 impl Value {
@@ -78,7 +78,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::SortedSet(set) => ValueRef::SortedSet(set),
             Value::Stream(stream) => ValueRef::Stream(stream),
-            Value::Own(own) => ValueRef::Own(own),
+            Value::Custom(own) => ValueRef::Custom(own),
         }
     }
 
@@ -102,7 +102,7 @@ impl Value {
             Value::Hash(hash) => hash.heap_bytes(),
             Value::SortedSet(set) => set.heap_bytes(),
             Value::Stream(stream) => stream.heap_bytes(),
-            Value::Own(own) => own.heap_bytes(),
+            Value::Custom(own) => own.heap_bytes(),
         }
     }
 }

@@ -3,9 +3,10 @@
 //! A value of ten million members takes a second to write down. The part that is looked at changes
 //! from time to time, the same on every replica, so that all of it comes to its turn.
 
+use crate::limits::{SAMPLE_BYTES, SAMPLE_ELEMENTS};
+
 use super::Value;
 use super::field::{put_count, put_field};
-use crate::limits::{SAMPLE_BYTES, SAMPLE_ELEMENTS};
 
 /// What counts as an element of a string.
 const PIECE_BYTES: usize = SAMPLE_BYTES / SAMPLE_ELEMENTS;
@@ -23,7 +24,7 @@ impl Value {
             Value::Hash(hash) => hash.len(),
             Value::SortedSet(set) => set.len(),
             Value::Stream(stream) => stream.blocks() * BLOCK_ELEMENTS + stream.group_parts(),
-            Value::Own(own) => return own.write_sample(out),
+            Value::Custom(own) => return own.write_sample(out),
         };
         if len <= SAMPLE_ELEMENTS {
             return self.write_image(out);
@@ -73,7 +74,7 @@ impl Value {
                 let [start, end] = [part.start, part.end].map(|at| at.saturating_sub(blocks));
                 stream.write_group_parts(start..end, out);
             }
-            Value::Own(_) => {}
+            Value::Custom(_) => {}
         }
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::resp::{Reply, parse_int};
 
-use super::{Hash, Kind, List, Own, Set, SortedSet, Stream, Text, Value};
+use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, Text, Value};
 
 /// Longest byte string that Redis calls `embstr`.
 const EMBEDDED_MAX: usize = 44;
@@ -114,7 +114,7 @@ pub enum ValueRef<'v> {
     Hash(&'v Hash),
     SortedSet(&'v SortedSet),
     Stream(&'v Stream),
-    Own(&'v Own),
+    Custom(&'v Custom),
 }
 
 impl ValueRef<'_> {
@@ -127,7 +127,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(_) => "hash",
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
-            ValueRef::Own(own) => own.name(),
+            ValueRef::Custom(own) => own.name(),
         }
     }
 
@@ -141,14 +141,14 @@ impl ValueRef<'_> {
             ValueRef::SortedSet(set) => set.encoding(),
             ValueRef::Stream(_) => "stream",
             // As of a module's value.
-            ValueRef::Own(_) => "raw",
+            ValueRef::Custom(_) => "raw",
         }
     }
 
     /// Whether a collection has no element left, so that its key must go. A stream's stays, and an application's.
     pub fn is_empty_collection(self) -> bool {
         match self {
-            ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Own(_) => false,
+            ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => false,
             ValueRef::List(list) => list.is_empty(),
             ValueRef::Set(set) => set.is_empty(),
             ValueRef::Hash(hash) => hash.is_empty(),
@@ -166,7 +166,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.len(),
             ValueRef::SortedSet(set) => set.len(),
             ValueRef::Stream(stream) => stream.len(),
-            ValueRef::Own(_) => 1,
+            ValueRef::Custom(_) => 1,
         }
     }
 
@@ -179,7 +179,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.clone().into_value(),
             ValueRef::SortedSet(set) => set.clone().into_value(),
             ValueRef::Stream(stream) => stream.clone().into_value(),
-            ValueRef::Own(own) => own.clone().into_value(),
+            ValueRef::Custom(own) => own.clone().into_value(),
         }
     }
 }
@@ -193,7 +193,7 @@ pub enum Type {
     Hash,
     SortedSet,
     Stream,
-    Own,
+    Custom,
 }
 
 /// A structure that an entry keeps behind a pointer: every [`Kind`] but a string.

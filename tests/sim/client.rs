@@ -6,10 +6,11 @@ use std::rc::Rc;
 
 use futures::channel::oneshot;
 
+use quorate::client::{Client, ClientView, Clients, Wait};
 use quorate::config::{Config, Name};
 use quorate::metrics::Counters;
 use quorate::node::simulated::Wires;
-use quorate::node::{Client, ClientView, Clients, Engine, Flow, Wait};
+use quorate::node::{Engine, Flow};
 use quorate::resp::{Args, Decoded, Decoder};
 
 use crate::reply::Reply;

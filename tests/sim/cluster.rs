@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use quorate::checkpoint::{Shelf, Store};
+use quorate::checkpoint::{CheckpointDb, Store};
 use quorate::config::{Config, Startup};
+use quorate::layout::Layout;
 use quorate::log::Position;
 use quorate::log::meta::MetaDisk;
-use quorate::node::Layout;
 use quorate::node::simulated::{self, Disks, Running};
 use quorate::raft::{Role, probe};
 use quorate::rt;
@@ -59,7 +59,7 @@ impl Setup {
 pub struct Machine {
     pub number: u64,
     pub disk: Rc<Disk>,
-    shelf: RefCell<Arc<Shelf>>,
+    checkpoint_db: RefCell<Arc<CheckpointDb>>,
     meta: Rc<MetaDisk>,
     process: Cell<Option<Process>>,
     running: RefCell<Option<Rc<Running>>>,
@@ -98,7 +98,7 @@ impl Cluster {
             Rc::new(Machine {
                 number,
                 disk,
-                shelf: RefCell::default(),
+                checkpoint_db: RefCell::default(),
                 meta,
                 process: Cell::new(None),
                 running: RefCell::new(None),
@@ -271,7 +271,7 @@ impl Cluster {
         let checkpoint = machine.checkpoint_end();
         machine.wiped_checkpoint.update(|old| old.max(checkpoint));
         machine.disk.wipe();
-        machine.shelf.take();
+        machine.checkpoint_db.take();
         machine.meta.wipe();
         machine.joins.set(true);
     }
@@ -299,7 +299,7 @@ impl Machine {
             log: DiskLog::open(&self.disk, write_ended.clone()),
             may_have_lost: self.disk.may_have_lost(),
             meta: self.meta.clone(),
-            shelf: self.shelf.borrow().clone(),
+            checkpoint_db: self.checkpoint_db.borrow().clone(),
             write_ended,
         }
     }
@@ -315,7 +315,7 @@ impl Machine {
     }
 
     fn checkpoint_end(&self) -> Option<Position> {
-        let newest = Store::on(self.shelf.borrow().clone()).newest();
+        let newest = Store::on(self.checkpoint_db.borrow().clone()).newest();
         newest.map(|meta| Position {
             term: meta.origin.term,
             leader: meta.origin.leader,
@@ -331,7 +331,7 @@ impl Machine {
 
     /// Index of its newest checkpoint, unless another node sent that.
     pub fn own_checkpoint_index(&self) -> Option<u64> {
-        let newest = Store::on(self.shelf.borrow().clone()).newest()?;
+        let newest = Store::on(self.checkpoint_db.borrow().clone()).newest()?;
         (!newest.received).then_some(newest.origin.index)
     }
 

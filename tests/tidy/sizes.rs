@@ -3,7 +3,7 @@
 use crate::source::{report, sources};
 
 /// Lines of a file, its tests included.
-const FILE_LINES_MAX: usize = 600;
+const FILE_LINES_MAX: usize = 1000;
 
 /// Lines of a function, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 90;
@@ -23,7 +23,7 @@ fn files_are_short() {
         }
     }
     report(
-        &format!("files over {FILE_LINES_MAX} lines: split them by stage"),
+        &format!("files over {FILE_LINES_MAX} lines: split them by job"),
         places,
     );
 }

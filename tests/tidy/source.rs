@@ -62,7 +62,7 @@ const TEST_FOLDERS: &[&str] = &[
     "src/checkpoint/simulated.rs",
     "src/command/golden/",
     "src/log/simulated_meta.rs",
-    "src/node/turn/simulated.rs",
+    "src/node/event_loop/simulated.rs",
     "src/raft/runtime/simulated.rs",
     "src/lua/tests/",
     "src/raft/tests/",

@@ -11,7 +11,7 @@ use super::grammar::{
     COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, with_args,
 };
 use super::later::{REDIS_8, VALKEY_9};
-use super::passing::Replica;
+use super::replica::Replica;
 use super::streams::{REFERENCES, WINDOWS};
 use super::{Scene, keyspaces};
 

@@ -506,3 +506,8 @@ pub fn with_args<W: AsRef<[u8]>, R>(words: &[W], run: impl FnOnce(Args<'_>) -> R
     }
     run(Args::new(&buffer, &spans))
 }
+
+/// Calls `with` with the words of a line as a request.
+pub fn request<T>(line: &str, with: impl FnOnce(Args<'_>) -> T) -> T {
+    with_args(&line.split(' ').collect::<Vec<_>>(), with)
+}

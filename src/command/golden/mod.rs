@@ -22,10 +22,10 @@ pub(crate) mod differences;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;
 pub(crate) mod later;
-mod passing;
 mod propagation;
 pub(crate) mod redis;
 mod render;
+mod replica;
 pub(crate) mod streams;
 mod versions;
 
@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, version};
-use crate::keyspace::{Change, Events, Keyspace, Outlet, Passed};
+use crate::keyspace::{Change, ChangeSink, Events, Keyspace, Propagated};
 use crate::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
 use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
@@ -59,7 +59,7 @@ pub(crate) struct Scene {
     /// What the last command changed.
     pub changes: Vec<Change>,
     /// What replicas of Redis are told of it.
-    pub passed: Passed,
+    pub passed: Propagated,
 }
 
 /// The keyspace of every shard.
@@ -97,7 +97,7 @@ impl Scene {
             shard: 0,
             shards: 1,
             changes: Vec::new(),
-            passed: Passed::default(),
+            passed: Propagated::default(),
         }
     }
 
@@ -123,14 +123,14 @@ impl Scene {
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
         self.version += 1;
         self.changes.clear();
-        let (mut revised, mut outlet) = (None, Outlet::default());
+        let (mut revised, mut sink) = (None, ChangeSink::default());
         let mut context = Context {
             keyspace: &mut self.keyspace,
             others: &mut self.others,
             catalog: &self.catalog,
             revised: &mut revised,
             user: None,
-            outlet: &mut outlet,
+            sink: &mut sink,
             db: self.db,
             now_ms: self.now_ms,
             keys_ms: if self.is_from_source { 0 } else { self.now_ms },
@@ -153,7 +153,7 @@ impl Scene {
             Ok(spec) => run_owned(spec, &mut context, args, &mut self.changes),
         };
         self.catalog = revised.unwrap_or_else(|| self.catalog.clone());
-        self.passed = outlet.passed;
+        self.passed = sink.passed;
         let mut bytes = Vec::new();
         encode(&reply, self.protocol, &mut bytes);
         bytes

@@ -1,21 +1,21 @@
 //! A real server runs what is propagated to replicas, and holds the same data after every command.
 //!
-//! `passing.rs` replays the same stream on our own engine. That cannot show where a command that is
+//! `replica.rs` replays the same stream on our own engine. That cannot show where a command that is
 //! propagated verbatim has another effect in Redis.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::now_ms;
 use crate::command::Rng;
-use crate::command::keys::dumped_as;
-use crate::keyspace::Passed;
+use crate::command::families::keys::dumped_as;
+use crate::keyspace::Propagated;
 use crate::rdb::{Form, Receiver, read_value, unseal};
 use crate::resp::{Args, Decoder};
 
 use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, draw, with_args};
 use super::later::{REDIS_8, VALKEY_9};
-use super::passing::texts;
 use super::redis::Redis;
+use super::replica::texts;
 use super::streams::{REFERENCES, WINDOWS};
 use super::{Scene, changes, fuzz, render};
 
@@ -70,7 +70,7 @@ impl Replica {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == Passed::LOSSLESS {
+            if args.get(0) == Propagated::LOSSLESS {
                 continue;
             }
             let reply = match args.is(0, "restore") {

@@ -17,10 +17,10 @@ use crate::command::by_name;
 use crate::embed::Changes;
 use crate::http::answer::{Outcome, Refusal, with_type};
 use crate::http::body::Pieces;
-use crate::http::guest::{Guest, sees};
 use crate::http::json;
 use crate::http::limits::HTTP_BEAT_S;
 use crate::http::query::Manner;
+use crate::http::session::{HttpSession, sees};
 
 use super::Asked;
 
@@ -43,8 +43,8 @@ pub async fn changes(asked: Asked<'_>) -> Outcome {
     });
     let seen = seen.transpose()?;
     let from = seen.map(|index| index.saturating_add(1)).or(from);
-    let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
-    guest.ask(&["SCAN", "0", "COUNT", "1"]).await?;
+    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    session.ask(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = asked.site.node.changes(from.unwrap_or(0))?;
     // It comes at once: what is too long ago is an answer of its own.
     let first = match poll_fn(|context| changes.poll_some(context)).await {
@@ -55,7 +55,7 @@ pub async fn changes(asked: Asked<'_>) -> Outcome {
         }
         None => return Err(Refusal::of_text("SHUTDOWN the node stops".into())),
     };
-    let who = guest.who();
+    let who = session.who();
     let mut stream = Stream {
         changes,
         beat: interval(Duration::from_secs(HTTP_BEAT_S)),

@@ -8,10 +8,10 @@ use crate::command::{Flags, by_name};
 use crate::embed::{Error, Reply};
 use crate::http::answer::{Outcome, Refusal, with_type};
 use crate::http::body::{Payload, receive};
-use crate::http::guest::{Guest, Step};
 use crate::http::json;
 use crate::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_FRAME_BYTES, HTTP_PIPELINE_MAX};
 use crate::http::query::Manner;
+use crate::http::session::{HttpSession, Step};
 
 use super::Asked;
 
@@ -62,7 +62,7 @@ pub async fn command(asked: Asked<'_>) -> Outcome {
     let is_atomic = query.flag("atomic")?;
     query.finish()?;
     check_type(&asked.parts.headers)?;
-    let guest = Guest::enter(asked.site, asked.claim, manner).await?;
+    let session = HttpSession::enter(asked.site, asked.claim, manner).await?;
     let body = receive(asked.body, &asked.site.room).await?;
     let commands = read(&body)?;
     drop(body);
@@ -74,7 +74,7 @@ pub async fn command(asked: Asked<'_>) -> Outcome {
     };
     let text = match commands {
         Commands::One(command) => {
-            let reply = guest.ask(&command).await?;
+            let reply = session.ask(&command).await?;
             json!({ "result": json::shown(reply) }).to_string()
         }
         Commands::Several(commands) if is_atomic => {
@@ -82,11 +82,11 @@ pub async fn command(asked: Asked<'_>) -> Outcome {
                 let args = command.iter().map(|arg| &arg[..]);
                 Step::His(args.collect())
             });
-            let replies = guest.together(&steps.collect::<Vec<_>>()).await?;
+            let replies = session.together(&steps.collect::<Vec<_>>()).await?;
             let replies = replies.into_iter().map(|reply| shown(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
-        Commands::Several(commands) => one_by_one(&guest, &commands).await,
+        Commands::Several(commands) => one_by_one(&session, &commands).await,
     };
     let share = asked.site.room.take(text.len()).ok_or_else(|| {
         let text = "UNCERTAIN it was done, but other requests take all room for its reply";
@@ -97,13 +97,13 @@ pub async fn command(asked: Asked<'_>) -> Outcome {
 }
 
 /// Carries out commands, each behind the one before, until their replies are as long as a body may be.
-async fn one_by_one(guest: &Guest<'_>, commands: &[Command]) -> String {
+async fn one_by_one(session: &HttpSession<'_>, commands: &[Command]) -> String {
     let (mut text, mut at_once) = (String::new(), AT_ONCE);
     let mut left = commands;
     while !left.is_empty() && text.len() < HTTP_BODY_BYTES_MAX {
         let (now, later) = left.split_at(at_once.min(left.len()));
         let before = text.len();
-        for reply in guest.ask_all(now).await {
+        for reply in session.ask_all(now).await {
             text += &format!(",{}", shown(reply));
         }
         // What has come tells how long the next replies may be.

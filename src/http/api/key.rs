@@ -8,8 +8,8 @@ use crate::config::Consistency;
 use crate::embed::Reply;
 use crate::http::answer::{Answer, Outcome, Refusal};
 use crate::http::body::{Payload, receive, reserve};
-use crate::http::guest::{Guest, Step};
 use crate::http::query::{Manner, Query, decode};
+use crate::http::session::{HttpSession, Step};
 use crate::http::site::{Room, Share};
 
 use super::Asked;
@@ -44,17 +44,17 @@ pub async fn key(asked: Asked<'_>) -> Outcome {
         _ => None,
     };
     query.finish()?;
-    let guest = Guest::enter(site, claim, manner).await?;
+    let session = HttpSession::enter(site, claim, manner).await?;
     match parts.method {
         Method::PUT => {
             let value = receive(body, &site.room).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
-            write(&guest, &key, set, conditions).await
+            write(&session, &key, set, conditions).await
         }
-        Method::DELETE => write(&guest, &key, vec![b"DEL", &key], conditions).await,
+        Method::DELETE => write(&session, &key, vec![b"DEL", &key], conditions).await,
         _ => {
-            let (value, share) = read(&guest, &key, &conditions, &site.room).await?;
+            let (value, share) = read(&session, &key, &conditions, &site.room).await?;
             let headers = value.headers(&parts.headers);
             if conditions.is_unwanted(Some(value.version)) {
                 return Ok(status(StatusCode::NOT_MODIFIED, headers));
@@ -124,13 +124,13 @@ fn content_type(request: &HeaderMap) -> HeaderValue {
 
 /// Reads a value once there is room for it.
 async fn read(
-    guest: &Guest<'_>,
+    session: &HttpSession<'_>,
     key: &[u8],
     conditions: &Conditions,
     room: &Room,
 ) -> Result<(Value, Share), Refusal> {
     // For a guess it need not be the newest.
-    let length = guest
+    let length = session
         .ask_freely(&[&b"STRLEN"[..], key])
         .at(Consistency::Stale);
     let steps = [
@@ -139,11 +139,11 @@ async fn read(
         Step::Ours(vec![b"PTTL", key]),
     ];
     // Whether he may read it comes before how long it is.
-    let (length, queued) = join(length, guest.queue(&steps)).await;
+    let (length, queued) = join(length, session.queue(&steps)).await;
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
     let share = reserve(room, length.unwrap_or(0) as usize)?;
-    let replies = guest.execute().await?.unwrap_or_default();
+    let replies = session.execute().await?.unwrap_or_default();
     let [value, version, ttl] =
         <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
     if let Reply::Error(text) = value {
@@ -167,7 +167,7 @@ fn absent() -> Refusal {
 
 /// Carries out a `SET` or `DEL` where the key is as expected.
 async fn write(
-    guest: &Guest<'_>,
+    session: &HttpSession<'_>,
     key: &[u8],
     command: Vec<&[u8]>,
     conditions: Conditions,
@@ -175,14 +175,14 @@ async fn write(
     let is_delete = command.len() == 2;
     let version = match conditions.are_there() {
         true => {
-            guest.ask_freely(&[b"WATCH", key]).await?;
-            let version = guest.ask_freely(&[&b"OBJECT"[..], b"VERSION", key]);
+            session.ask_freely(&[b"WATCH", key]).await?;
+            let version = session.ask_freely(&[&b"OBJECT"[..], b"VERSION", key]);
             version.await?.as_int()
         }
         false => None,
     };
     // Whether he may write comes before what the key is like.
-    guest
+    session
         .queue(&[
             Step::Ours(vec![b"EXISTS", key]),
             Step::His(command),
@@ -192,7 +192,7 @@ async fn write(
     if conditions.are_there() {
         conditions.check(version)?;
     }
-    let replies = guest.execute().await?.ok_or_else(changed)?;
+    let replies = session.execute().await?.ok_or_else(changed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
         return Err(Refusal::of_text(text.clone()));
     }

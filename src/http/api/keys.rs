@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use crate::embed::Reply;
 use crate::http::answer::{Outcome, Refusal, with_json};
-use crate::http::guest::Guest;
 use crate::http::json;
 use crate::http::limits::HTTP_KEYS_MAX;
 use crate::http::query::Manner;
-use crate::value::OwnType;
+use crate::http::session::HttpSession;
+use crate::value::CustomType;
 
 use super::Asked;
 
@@ -34,7 +34,7 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
         .to_string();
     let pattern = query.one("match")?;
     let kind = query.read_one("type", &TYPES.join(", "), |text| {
-        let own = || OwnType::find(text.as_bytes()).map(|own| own.name);
+        let own = || CustomType::find(text.as_bytes()).map(|own| own.name);
         TYPES
             .iter()
             .find(|kind| **kind == text)
@@ -42,7 +42,7 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
             .or_else(own)
     })?;
     query.finish()?;
-    let guest = Guest::enter(asked.site, asked.claim, manner).await?;
+    let session = HttpSession::enter(asked.site, asked.claim, manner).await?;
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = &pattern {
         scan.extend([b"MATCH", &pattern[..]]);
@@ -50,11 +50,11 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
     if let Some(kind) = &kind {
         scan.extend([b"TYPE", kind.as_bytes()]);
     }
-    let reply = guest.ask(&scan).await?;
+    let reply = session.ask(&scan).await?;
     let [next, found] = reply.items() else {
         return Err(Refusal::bad_request("SCAN has no such reply"));
     };
-    let may_see = guest.may_see();
+    let may_see = session.may_see();
     let names = found.items().iter().filter_map(Reply::as_bytes);
     let names = names
         .filter(|name| may_see(name))

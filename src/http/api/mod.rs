@@ -11,9 +11,9 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 
 use super::answer::{Outcome, with_type};
-use super::door::Claim;
-use super::guest::Guest;
+use super::auth::Claim;
 use super::query::{Manner, Query};
+use super::session::HttpSession;
 use super::site::Site;
 
 pub use changes::changes;
@@ -37,16 +37,16 @@ pub const OPENAPI: &str = include_str!("openapi.json");
 /// `GET /v1/openapi.json`
 pub async fn openapi(asked: Asked<'_>) -> Outcome {
     asked.query.finish()?;
-    let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
-    guest.is_known().await?;
+    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    session.is_known().await?;
     Ok(with_type("application/json", OPENAPI))
 }
 
 /// `GET /metrics`: for whoever may ask for `INFO`.
 pub async fn metrics(asked: Asked<'_>) -> Outcome {
     asked.query.finish()?;
-    let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
-    let text = guest.ask(&["INFO", "prometheus"]).await?;
+    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    let text = session.ask(&["INFO", "prometheus"]).await?;
     let text = text.as_bytes().unwrap_or_default().to_vec();
     Ok(with_type("text/plain; version=0.0.4; charset=utf-8", text))
 }

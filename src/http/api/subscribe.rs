@@ -15,10 +15,10 @@ use tokio::time::{Interval, interval};
 use crate::embed::{Reply, parse};
 use crate::http::answer::{Outcome, Refusal, with_type};
 use crate::http::body::Pieces;
-use crate::http::guest::Guest;
 use crate::http::json;
 use crate::http::limits::HTTP_BEAT_S;
 use crate::http::query::Manner;
+use crate::http::session::HttpSession;
 use crate::resp::reply_bytes;
 
 use super::Asked;
@@ -36,7 +36,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
             "name a 'channel' or a 'pattern', or several",
         ));
     }
-    let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
+    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
     let commands = [(&b"SUBSCRIBE"[..], &channels), (b"PSUBSCRIBE", &patterns)];
     let commands = commands.into_iter().filter(|(_, names)| !names.is_empty());
     let commands = commands.map(|(name, names)| {
@@ -45,7 +45,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
     });
     let failed =
         |error: io::Error| Refusal::of_text(format!("BUSY no connection can be made: {error}"));
-    let socket = guest
+    let socket = session
         .connect(&commands.collect::<Vec<_>>())
         .map_err(failed)?;
     socket.set_nonblocking(true).map_err(failed)?;
@@ -54,7 +54,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
         received: Vec::new(),
         beat: interval(Duration::from_secs(HTTP_BEAT_S)),
     };
-    for _ in 0..guest.greetings() + channels.len() + patterns.len() {
+    for _ in 0..session.greetings() + channels.len() + patterns.len() {
         match poll_fn(|context| line.poll_message(context)).await {
             Some(Reply::Error(text)) => return Err(Refusal::of_text(text)),
             Some(_) => {}

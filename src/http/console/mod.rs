@@ -7,8 +7,8 @@ use hyper::header;
 
 use super::answer::{Outcome, with_type};
 use super::api::Asked;
-use super::guest::Guest;
 use super::query::Manner;
+use super::session::HttpSession;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -30,8 +30,8 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
 /// `GET /`
 pub async fn console(asked: Asked<'_>) -> Outcome {
     asked.query.finish()?;
-    let guest = Guest::enter(asked.site, asked.claim, Manner::default()).await?;
-    guest.is_known().await?;
+    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    session.is_known().await?;
     // Only what came with this page runs in it, whatever a value that it shows may hold.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let page = PAGE.replace("nonce=\"NONCE\"", &format!("nonce=\"{nonce}\""));

@@ -241,7 +241,7 @@ impl<'e> EntryRef<'e> {
                 SET => ValueRef::Set(&*self.structure()),
                 HASH => ValueRef::Hash(&*self.structure()),
                 SORTED_SET => ValueRef::SortedSet(&*self.structure()),
-                OWN => ValueRef::Own(&*self.structure()),
+                OWN => ValueRef::Custom(&*self.structure()),
                 _ => ValueRef::Stream(&*self.structure()),
             }
         }
@@ -270,7 +270,7 @@ impl<'e> EntryRef<'e> {
             ValueRef::Hash(hash) => Kind::heap_bytes(hash),
             ValueRef::SortedSet(set) => set.heap_bytes(),
             ValueRef::Stream(stream) => stream.heap_bytes(),
-            ValueRef::Own(own) => own.heap_bytes(),
+            ValueRef::Custom(own) => own.heap_bytes(),
         }
     }
 }

@@ -362,7 +362,7 @@ impl Entry {
                 SET => Value::Set(ptr::read(entry.structure())),
                 HASH => Value::Hash(ptr::read(entry.structure())),
                 SORTED_SET => Value::SortedSet(ptr::read(entry.structure())),
-                OWN => Value::Own(Box::from_raw(entry.apart())),
+                OWN => Value::Custom(Box::from_raw(entry.apart())),
                 _ => Value::Stream(Box::from_raw(entry.apart())),
             }
         }

@@ -26,7 +26,7 @@ pub const SET: u8 = LIST + Type::Set as u8;
 pub const HASH: u8 = LIST + Type::Hash as u8;
 pub const SORTED_SET: u8 = LIST + Type::SortedSet as u8;
 pub const STREAM: u8 = LIST + Type::Stream as u8;
-pub const OWN: u8 = LIST + Type::Own as u8;
+pub const OWN: u8 = LIST + Type::Custom as u8;
 
 // Fields that an entry may have.
 pub const EXPIRY: u8 = 1;
@@ -261,7 +261,7 @@ impl<'b> Body<'b> {
             Value::Hash(hash) => Body::of_collection(HASH, hash),
             Value::SortedSet(set) => Body::of_collection(SORTED_SET, set),
             Value::Stream(stream) => Body::apart(STREAM, stream),
-            Value::Own(own) => Body::apart(OWN, own),
+            Value::Custom(own) => Body::apart(OWN, own),
         };
         keep(&body)
     }

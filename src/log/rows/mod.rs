@@ -39,15 +39,16 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use self::thread::{Change, Committer, Extent, Turn};
-use super::directory::DirectoryLock;
-use super::fault::Poison;
-use super::mark::Mark;
-use super::memory::Memory;
-use super::signal::Signal;
-use super::{Done, Log, Options, Position, Progress, Record, Recovery};
 use crate::error::Fatal;
 use crate::limits;
 use crate::rt;
+
+use super::directory::DirectoryLock;
+use super::fault::Poison;
+use super::memory::Memory;
+use super::shutdown_marker::ShutdownMarker;
+use super::signal::Signal;
+use super::{Done, Log, Options, Position, Progress, Record, Recovery};
 
 pub(super) use self::recovery::is_in;
 
@@ -73,7 +74,7 @@ struct State {
     /// The rows as committed.
     extent: Extent,
     index_synced: u64,
-    mark: Mark,
+    mark: ShutdownMarker,
 }
 
 /// Changes that are committed together, and who is told about it.
@@ -92,7 +93,7 @@ impl RowLog {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let (mut mark, found) = Mark::read(directory, options.boot_id.as_deref())?;
+        let (mut mark, found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
         let recovered = recovery::recover(directory, found, progress)?;
         let recovery = recovered.report(found);
         mark.open(recovery.acknowledged_may_be_lost)

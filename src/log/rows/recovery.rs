@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
-use super::super::mark::Found;
+use crate::database::{self, fatal};
+use crate::error::Fatal;
+use crate::log::shutdown_marker::Found;
+
 use super::super::memory::MaxByIndex;
 use super::super::{Cut, Position, Progress, Record, Recovery};
 use super::end::{End, EndFile};
 use super::thread::Extent;
-use crate::database::{self, fatal};
-use crate::error::Fatal;
 
 /// Folder of the database inside the log's directory.
 const DATABASE: &str = "rows";

@@ -3,7 +3,7 @@
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without a gap, of [`Options::segment_bytes`] each
 //! (a single frame larger than that makes its segment longer). They are filled with zeros ahead of
-//! use by a thread of their own ([`supply`]) and, once purged, renamed to `.spare` and reused.
+//! use by a thread of their own ([`preallocator`]) and, once purged, renamed to `.spare` and reused.
 //! `mark` beside them tells the boot and the last stop.
 //!
 //! # Bytes (format version 1; all numbers little-endian)
@@ -67,10 +67,10 @@
 mod file;
 mod format;
 mod index;
+mod preallocator;
 mod read;
 mod recovery;
 mod state;
-mod supply;
 mod writer;
 
 pub(super) use self::recovery::is_in;
@@ -88,13 +88,14 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use self::state::{Operation, State};
-use self::supply::{Supply, Workshop};
-use super::directory::DirectoryLock;
-use super::mark::Mark;
-use super::signal::Signal;
-use super::{Done, Log, Options, Position, Progress, Record, Recovery};
 use crate::error::Fatal;
 use crate::rt;
+use preallocator::{Preallocator, Workshop};
+
+use super::directory::DirectoryLock;
+use super::shutdown_marker::ShutdownMarker;
+use super::signal::Signal;
+use super::{Done, Log, Options, Position, Progress, Record, Recovery};
 
 /// The segment log. See the module's text.
 pub struct SegmentLog {
@@ -105,7 +106,7 @@ pub struct SegmentLog {
 struct Shared {
     state: RefCell<State>,
     signal: Rc<Signal>,
-    supply: Supply,
+    preallocator: Preallocator,
     _lock: DirectoryLock,
 }
 
@@ -117,14 +118,14 @@ impl SegmentLog {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let (mut mark, found) = Mark::read(directory, options.boot_id.as_deref())?;
+        let (mut mark, found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
         let mut recovered = recovery::recover(directory, found, progress)?;
         let writing = |error| Fatal::io("writing to", directory, error);
 
         let mut workshop = Workshop {
             directory: directory.to_owned(),
             segment_bytes: options.segment_bytes,
-            spares: supply::spares_in(
+            spares: preallocator::spares_in(
                 directory,
                 std::mem::take(&mut recovered.spares),
                 options.segment_bytes,
@@ -155,7 +156,7 @@ impl SegmentLog {
         let shared = Rc::new(Shared {
             state: RefCell::new(State::new(recovered, mark, &options)),
             signal: signal.clone(),
-            supply: Supply::start(workshop).map_err(writing)?,
+            preallocator: Preallocator::start(workshop).map_err(writing)?,
             _lock: lock,
         });
         rt::spawn(writer::run(signal, Rc::downgrade(&shared)));
@@ -216,7 +217,10 @@ impl Log for SegmentLog {
         }
         let sync = records.iter().any(|record| record.sync);
         let mut state = self.shared.state.borrow_mut();
-        if !sync && state.poison().is_none() && state.takes_plain(&records, &self.shared.supply) {
+        if !sync
+            && state.poison().is_none()
+            && state.takes_plain(&records, &self.shared.preallocator)
+        {
             state.memory.append(&records);
             let result = state.write_plain(&records);
             drop(state);
@@ -244,7 +248,7 @@ impl Log for SegmentLog {
             let dropped = self.shared.state.borrow_mut().detach_purged();
             match dropped.is_empty() {
                 true => Ok(()),
-                false => self.shared.supply.retire(dropped).await,
+                false => self.shared.preallocator.retire(dropped).await,
             }
         })
     }

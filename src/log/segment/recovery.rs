@@ -15,15 +15,16 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::super::mark::Found;
+use crate::error::Fatal;
+use crate::log::shutdown_marker::Found;
+use crate::rt::file::BLOCK_BYTES;
+
 use super::super::{Cut, Progress};
 use super::file::{self, Named, SegmentFile};
 use super::format::{
     Change, FRAME_MAGIC, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderFlaw,
 };
 use super::index::Index;
-use crate::error::Fatal;
-use crate::rt::file::BLOCK_BYTES;
 
 /// What the directory held, put together.
 pub(super) struct Recovered {

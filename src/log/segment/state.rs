@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 
+use crate::limits;
+use crate::log::shutdown_marker::ShutdownMarker;
+use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
+
 use super::super::fault::{self, Access, Faults, Poison};
-use super::super::mark::Mark;
 use super::super::memory::{MaxByIndex, Memory};
 use super::super::{Done, Options, Position, Record};
 use super::file::SegmentFile;
 use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES};
 use super::index::{Index, OFFSET_MAX};
+use super::preallocator::Preallocator;
 use super::recovery::Recovered;
-use super::supply::Supply;
-use crate::limits;
-use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 
 /// One thing that was asked of the log.
 pub(super) enum Operation {
@@ -89,7 +90,7 @@ pub(super) struct State {
     purge_durable: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
-    mark: Mark,
+    mark: ShutdownMarker,
     pub(super) faults: Option<Faults>,
     /// What the disk says while the next frame waits for room.
     pub(super) lacks_room: Option<String>,
@@ -105,7 +106,7 @@ pub(super) struct Point {
 }
 
 impl State {
-    pub(super) fn new(recovered: Recovered, mark: Mark, options: &Options) -> Self {
+    pub(super) fn new(recovered: Recovered, mark: ShutdownMarker, options: &Options) -> Self {
         let Recovered {
             index,
             segments,
@@ -231,7 +232,7 @@ impl State {
     }
 
     /// Whether `records`, none of which asks for a sync, can be written at once.
-    pub(super) fn takes_plain(&mut self, records: &[Record], supply: &Supply) -> bool {
+    pub(super) fn takes_plain(&mut self, records: &[Record], preallocator: &Preallocator) -> bool {
         if self.phase == Phase::Writing || !self.queue.is_empty() {
             return false;
         }
@@ -239,7 +240,7 @@ impl State {
         if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 {
             return false;
         }
-        self.prepare_ahead(supply);
+        self.prepare_ahead(preallocator);
         self.has_room(bytes) || (self.rotate_to_ready() && self.has_room(bytes))
     }
 
@@ -453,7 +454,7 @@ impl State {
     }
 
     /// Asks for the next segment once the last one is half full.
-    pub(super) fn prepare_ahead(&mut self, supply: &Supply) {
+    pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
         if let Some(answer) = &mut self.preparing {
             match answer.try_recv() {
                 Ok(None) => {}
@@ -467,19 +468,19 @@ impl State {
         }
         let half = SEGMENT_HEADER_BYTES + self.tail().capacity() / 2;
         if self.ready.is_none() && self.preparing.is_none() && self.offset > half {
-            self.preparing = Some(supply.prepare(self.tail().sequence + 1));
+            self.preparing = Some(preallocator.prepare(self.tail().sequence + 1));
         }
     }
 
     /// The answer to wait for before rotating, with the request made if need be.
     pub(super) fn take_preparing(
         &mut self,
-        supply: &Supply,
+        preallocator: &Preallocator,
     ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
         let next = self.tail().sequence + 1;
         self.preparing
             .take()
-            .unwrap_or_else(|| supply.prepare(next))
+            .unwrap_or_else(|| preallocator.prepare(next))
     }
 
     pub(super) fn set_ready(&mut self, segment: Arc<SegmentFile>) {

@@ -6,17 +6,17 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Shared;
-use super::file::SegmentFile;
-use super::format::SEGMENT_HEADER_BYTES;
-use super::index::OFFSET_MAX;
-use super::state::{Batch, Phase};
-use super::supply;
 use crate::limits;
 use crate::log::fault::{self, Access};
 use crate::log::signal::Signal;
 use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
 use crate::rt::{self, blocking};
+
+use super::file::SegmentFile;
+use super::format::SEGMENT_HEADER_BYTES;
+use super::index::OFFSET_MAX;
+use super::state::{Batch, Phase};
+use super::{Shared, preallocator};
 
 /// Runs until the log's handle is dropped.
 pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
@@ -200,11 +200,11 @@ impl Shared {
         loop {
             let answer = {
                 let mut state = self.state.borrow_mut();
-                state.prepare_ahead(&self.supply);
+                state.prepare_ahead(&self.preallocator);
                 match state.has_room(bytes) {
                     true => None,
                     false if state.rotate_to_ready() => continue,
-                    false => Some(state.take_preparing(&self.supply)),
+                    false => Some(state.take_preparing(&self.preallocator)),
                 }
             };
             let fits = answer.is_none();
@@ -212,7 +212,7 @@ impl Shared {
                 None => self.state.borrow().expect_room(bytes),
                 Some(answer) => {
                     let segment = file::answer(answer).await;
-                    let segment = segment.unwrap_or_else(|| Err(supply::gone()));
+                    let segment = segment.unwrap_or_else(|| Err(preallocator::gone()));
                     segment.map(|segment| self.state.borrow_mut().set_ready(segment))
                 }
             };

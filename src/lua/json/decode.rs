@@ -2,7 +2,7 @@
 
 use crate::lua::buffer::Buffer;
 use crate::lua::ffi::Lua;
-use crate::lua::{ledger, number};
+use crate::lua::{budget, number};
 
 use super::options;
 
@@ -18,7 +18,7 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
         lua.fail("JSON parser does not support UTF-16 or UTF-32");
     }
     // A byte takes some 5 ns.
-    ledger::spend(text.len() as u64);
+    budget::spend(text.len() as u64);
     let options = options(lua);
     let mut decoder = Decoder {
         lua,

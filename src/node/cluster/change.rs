@@ -13,7 +13,7 @@ use super::view::{Change, MemberName};
 /// # Errors
 /// Why it was not made, or that nobody knows, code word included.
 pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged> {
-    let group = &cluster.relay.group;
+    let group = &cluster.rpc.group;
     let id_of =
         |name: &MemberName| id_of(&group.state().members, name).map_err(NotChanged::Refused);
     let made = match &change {
@@ -44,7 +44,7 @@ async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, 
     let told =
         told.ok_or_else(|| Error::new(format!("ERR no node answers at {}", address.peer())))?;
     let (id, is_member) = (told.node_id, told.is_member);
-    let members = cluster.relay.group.state().members;
+    let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);
     let was_here = told.cluster_id != 0 && told.cluster_id == cluster.cluster_id.known();
     if is_member && !is_known && !was_here {

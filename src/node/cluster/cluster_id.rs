@@ -128,7 +128,7 @@ pub async fn learn(cluster: Weak<Cluster>) {
 
 impl Cluster {
     async fn id_told(&self) -> Option<u64> {
-        for member in self.relay.group.state().members {
+        for member in self.rpc.group.state().members {
             if member.member.id == self.own.id {
                 continue;
             }

@@ -22,11 +22,11 @@ use crate::raft::{CallError, ChangeError, Member, MemberState, Role, refuse_witn
 use crate::resp::Error;
 use crate::rt;
 
-use super::answering::{self, Answering, CHANGE, HELLO, Introduction, LOG_END, candidacy};
+use super::bootstrap::Promise;
 use super::cluster_id::{self, ClusterId};
-use super::estranged;
-use super::founding::Promise;
-use super::relay::{self, Relay};
+use super::membership_rpc::{Answering, CHANGE, HELLO, Introduction, LOG_END, candidacy};
+use super::rpc::Rpc;
+use super::{membership_rpc, removal, rpc};
 
 /// Key of the node's id in the meta store.
 pub const NODE_ID: &str = "node-id";
@@ -244,7 +244,7 @@ fn machine_name() -> Option<String> {
 
 /// A node's dealings with its cluster. Lives on the Raft core.
 pub struct Cluster {
-    pub relay: Rc<Relay>,
+    pub rpc: Rc<Rpc>,
     pub own: Member,
     pub address: NodeAddress,
     /// It has begun without any data.
@@ -262,12 +262,12 @@ impl Cluster {
     /// Answers the other nodes from now on, and brings this one to where it is to be.
     pub fn enter(self: Rc<Self>, beginning: Beginning, is_behind: bool) {
         let answering = Rc::new(Answering(self.clone()));
-        self.relay.transport.serve(&self.relay.group, answering);
+        self.rpc.transport.serve(&self.rpc.group, answering);
         if is_behind {
             rt::spawn(self.clone().vote_once_caught_up());
         }
         rt::spawn(cluster_id::learn(Rc::downgrade(&self)));
-        rt::spawn(estranged::watch(Rc::downgrade(&self)));
+        rt::spawn(removal::watch(Rc::downgrade(&self)));
         rt::spawn(self.settle(beginning));
     }
 
@@ -311,21 +311,21 @@ impl Cluster {
         );
         let mut told = None;
         loop {
-            if self.relay.group.state().role == Role::Down {
+            if self.rpc.group.state().role == Role::Down {
                 return;
             }
             let longest = self.longest_log().await;
             if let Some(end) = longest.filter(|_| longest != told) {
                 told = longest;
-                self.relay.group.may_vote_for(end);
+                self.rpc.group.may_vote_for(end);
             }
-            if let Some(index) = self.relay.read_index().await {
+            if let Some(index) = self.rpc.read_index().await {
                 let patience = Instant::now() + CAUGHT_UP_WITHIN;
-                let caught_up = self.relay.group.wait_applied(index, patience).await.is_ok();
+                let caught_up = self.rpc.group.wait_applied(index, patience).await.is_ok();
                 // Entries are applied before they are written, and a restart must find them.
-                let caught_up = caught_up && self.relay.copies.sync_local(index).await.is_ok();
+                let caught_up = caught_up && self.rpc.copies.sync_local(index).await.is_ok();
                 if caught_up && self.meta.put(BEHIND, vec![0]).await.is_ok() {
-                    self.relay.group.may_vote(true);
+                    self.rpc.group.may_vote(true);
                     tracing::info!("caught up: this node votes again");
                     return;
                 }
@@ -338,7 +338,7 @@ impl Cluster {
     /// has all that any of them still has, and there may be no leader to catch up with. What a witness knows of
     /// besides is lost.
     async fn longest_log(&self) -> Option<Option<Position>> {
-        let group = &self.relay.group;
+        let group = &self.rpc.group;
         let mut longest = group.log_end().filter(|_| !self.own.is_witness);
         let voters = group.state().members.into_iter();
         for voter in voters.filter(|one| one.is_voter && !one.member.is_witness) {
@@ -354,13 +354,13 @@ impl Cluster {
     pub(super) async fn log_end_of(&self, member: &Member) -> Option<Option<Position>> {
         let address = member.address.parse().ok()?;
         let request = Bytes::from_static(&[LOG_END]);
-        let answer = self.relay.transport.call(&address, request).await.ok()?;
-        answering::position(relay::done(&answer)?)
+        let answer = self.rpc.transport.call(&address, request).await.ok()?;
+        membership_rpc::position(rpc::done(&answer)?)
     }
 
     /// Whether this node is a member at its address; one that is to be a voter, a voter.
     fn is_settled(&self, beginning: &Beginning) -> bool {
-        let state = self.relay.group.state();
+        let state = self.rpc.group.state();
         let own = |one: &MemberState| {
             one.member == self.own && (one.is_voter || *beginning == Beginning::Alone)
         };
@@ -369,7 +369,7 @@ impl Cluster {
 
     /// Begins a cluster, or asks for a place in the one that there is. Answers whether it was taken in.
     async fn begin_with(&self, peers: &[NodeAddress], expected: usize) -> bool {
-        if self.relay.group.state().members.is_empty() {
+        if self.rpc.group.state().members.is_empty() {
             let mut answers = Vec::new();
             for peer in peers.iter().filter(|peer| **peer != self.address) {
                 if let Some(told) = self.who_is_at(peer).await {
@@ -401,7 +401,7 @@ impl Cluster {
     /// Begins a cluster of `voters`, unless this node was taken into another meanwhile.
     pub(super) async fn begin_cluster(&self, voters: &[Member]) -> Result<(), Fatal> {
         let drawn = self.cluster_id.draw().await?;
-        match self.relay.group.initialize(voters).await {
+        match self.rpc.group.initialize(voters).await {
             Ok(()) => {
                 self.cluster_id.begun(drawn);
                 tracing::info!("a cluster of {} nodes begins", voters.len());
@@ -421,11 +421,11 @@ impl Cluster {
     /// address. Answers whether that was done.
     pub(super) async fn ask_for_a_place(&self, others: &[NodeAddress]) -> bool {
         let request = candidacy(&self.own, self.is_new);
-        if self.relay.group.is_leader() {
+        if self.rpc.group.is_leader() {
             let answer = self.admit(self.own.clone(), false).await;
-            return relay::done(&answer).is_some();
+            return rpc::done(&answer).is_some();
         }
-        let leader = self.relay.group.leader();
+        let leader = self.rpc.group.leader();
         let leader = leader.and_then(|leader| leader.address.parse().ok());
         for to in leader
             .iter()
@@ -436,16 +436,16 @@ impl Cluster {
                 continue;
             };
             // A member that does not lead says who does.
-            if let Some(leader) = relay::leader_named(&answer) {
+            if let Some(leader) = rpc::leader_named(&answer) {
                 match self.ask(&leader, request.clone()).await {
                     Some(said) => answer = said,
                     None => continue,
                 }
             }
-            if relay::done(&answer).is_some() {
+            if rpc::done(&answer).is_some() {
                 return true;
             }
-            if let Some(why) = relay::text_of(&answer) {
+            if let Some(why) = rpc::text_of(&answer) {
                 tracing::info!("{to} does not take this node in yet: {why}");
             }
         }
@@ -456,13 +456,13 @@ impl Cluster {
     /// lost its data, id and all: it goes.
     pub async fn admit(&self, node: Member, is_new: bool) -> Bytes {
         match self.try_admit(node, is_new).await {
-            Ok(()) => relay::ok(),
+            Ok(()) => rpc::ok(),
             Err(error) => self.refusal(&error),
         }
     }
 
     async fn try_admit(&self, node: Member, is_new: bool) -> Result<(), ChangeError> {
-        let group = &self.relay.group;
+        let group = &self.rpc.group;
         let state = group.state();
         let mut members = state.members.iter().map(|one| &one.member);
         let known = members.clone().find(|member| member.id == node.id);
@@ -503,10 +503,10 @@ impl Cluster {
     }
 
     fn refusal(&self, error: &ChangeError) -> Bytes {
-        let group = &self.relay.group;
+        let group = &self.rpc.group;
         match group.leader().filter(|_| !group.is_leader()) {
-            Some(leader) => relay::not_leader(Some(&leader.address)),
-            None => relay::text(&error.to_string()),
+            Some(leader) => rpc::not_leader(Some(&leader.address)),
+            None => rpc::text(&error.to_string()),
         }
     }
 
@@ -531,7 +531,7 @@ impl Cluster {
 
     pub async fn try_change(&self, change: &str) -> Result<(), NotChanged> {
         let refused = |why: String| NotChanged::Refused(Error::new(why));
-        let group = &self.relay.group;
+        let group = &self.rpc.group;
         if group.is_leader() {
             let change = change
                 .parse()
@@ -546,14 +546,14 @@ impl Cluster {
         let mut request = BytesMut::new();
         request.put_u8(CHANGE);
         request.put_slice(change.as_bytes());
-        let answer = self.relay.transport.call(&leader, request.freeze()).await;
+        let answer = self.rpc.transport.call(&leader, request.freeze()).await;
         let answer = answer.map_err(|error| match error {
             CallError::NotSent(why) => {
                 refused(format!("CLUSTERDOWN the leader cannot be reached: {why}"))
             }
             other => refused(format!("UNCERTAIN the leader did not answer: {other}")),
         })?;
-        match (relay::done(&answer), relay::text_of(&answer)) {
+        match (rpc::done(&answer), rpc::text_of(&answer)) {
             (Some(_), _) => Ok(()),
             (None, Some(why)) => Err(refused(why)),
             (None, None) => Err(NotChanged::NotNow),
@@ -563,12 +563,12 @@ impl Cluster {
     /// Who the node at an address is; `None` where none answers.
     pub async fn who_is_at(&self, address: &NodeAddress) -> Option<Introduction> {
         let answer = self.ask(address, Bytes::from_static(&[HELLO])).await?;
-        answering::introduction(&answer)
+        membership_rpc::introduction(&answer)
     }
 
     /// What a node answers; where it does not, why is kept in `unheard`.
     pub(super) async fn ask(&self, node: &NodeAddress, request: Bytes) -> Option<Bytes> {
-        let answer = self.relay.transport.call(node, request).await;
+        let answer = self.rpc.transport.call(node, request).await;
         let answer =
             answer.inspect_err(|error| *self.unheard.borrow_mut() = Some(error.to_string()));
         answer.ok()

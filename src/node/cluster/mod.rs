@@ -5,24 +5,22 @@
 //!
 //! Not done here: Raft, and the connections between nodes (`crate::raft`).
 
-pub mod abroad;
-mod answering;
+pub mod acks;
+pub mod bootstrap;
 mod change;
-pub mod chronicle;
 pub mod cluster_id;
-pub mod copies;
+pub mod conditions;
 pub mod digests;
-mod estranged;
-pub mod founding;
+pub mod event_log;
 pub mod membership;
-mod message_queue;
+mod membership_rpc;
 mod presence;
 pub mod raft_reply;
-pub mod relay;
+mod removal;
 pub mod reply;
+pub mod rpc;
 pub mod sentinel;
 pub mod survey;
 pub mod touches;
-pub mod troubles;
 mod versions;
 pub mod view;

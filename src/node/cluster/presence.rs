@@ -13,12 +13,13 @@ use crate::limits::PRESENCE_PATIENCE_MS;
 use crate::raft::MemberState;
 use crate::rt::net;
 
-use super::relay::{self, Relay, done};
+use super::rpc;
+use super::rpc::{Rpc, done};
 use super::view::ClusterView;
 
 pub const WHO_IS_THERE: u8 = 12;
 
-impl Relay {
+impl Rpc {
     /// Whether a member of which this node hears is there. One whose process ended is gone at once; one whose
     /// machine or network failed, after an election timeout.
     pub fn reaches(&self, member: &MemberState) -> bool {
@@ -52,9 +53,9 @@ impl Relay {
     /// The answer to [`WHO_IS_THERE`].
     pub(super) fn who_is_there(&self) -> Bytes {
         if !self.group.standing().leads {
-            return relay::not_leader(None);
+            return rpc::not_leader(None);
         }
-        let mut answer = BytesMut::from(&relay::ok()[..]);
+        let mut answer = BytesMut::from(&rpc::ok()[..]);
         let members = self.group.state().members;
         for member in members.iter().filter(|member| self.reaches(member)) {
             answer.put_u64_le(member.member.id);

@@ -9,8 +9,8 @@ use crate::log::Position;
 use crate::raft::{CallError, Member, Transport};
 use crate::rt::{self, net};
 
-use super::answering::{self, HELLO, LOG_END};
-use super::relay;
+use super::membership_rpc::{HELLO, LOG_END};
+use super::{membership_rpc, rpc};
 
 /// For how long a member is asked that does not answer, and the pause between.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -49,12 +49,12 @@ async fn ask(
     let hello = transport
         .call(address, Bytes::from_static(&[HELLO]))
         .await?;
-    let told = answering::introduction(&hello).ok_or_else(garbled)?;
+    let told = membership_rpc::introduction(&hello).ok_or_else(garbled)?;
     if told.node_id != id {
         return Ok(Err("a node that has begun anew is there".to_string()));
     }
     let end = transport.call(address, Bytes::from_static(&[LOG_END]));
     let end = end.await?;
-    let end = relay::done(&end).and_then(answering::position);
+    let end = rpc::done(&end).and_then(membership_rpc::position);
     end.map(Ok).ok_or_else(garbled)
 }

@@ -14,7 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::limits::TOUCHES_WAITING_MAX;
 use crate::rt;
 
-use super::relay::{self, Relay};
+use super::rpc;
+use super::rpc::Rpc;
 
 pub const TOUCHED: u8 = 13;
 
@@ -34,7 +35,7 @@ impl Touches {
     }
 }
 
-impl Relay {
+impl Rpc {
     /// Tells the leader what clients of this node have read, unless it is still at the last call.
     pub fn tell_touches(self: &Rc<Self>, commands: &[u8]) {
         let leader = self
@@ -47,11 +48,11 @@ impl Relay {
         let mut request = BytesMut::from(&[TOUCHED][..]);
         request.put_slice(commands);
         self.touches.is_telling.set(true);
-        let relay = self.clone();
+        let rpc = self.clone();
         rt::spawn(async move {
             // Whatever became of it: the next ones are newer.
-            let _ = relay.transport.call(&leader, request.freeze()).await;
-            relay.touches.is_telling.set(false);
+            let _ = rpc.transport.call(&leader, request.freeze()).await;
+            rpc.touches.is_telling.set(false);
         });
     }
 
@@ -61,6 +62,6 @@ impl Relay {
         if heard.len() < TOUCHES_WAITING_MAX {
             heard.push(commands);
         }
-        relay::ok()
+        rpc::ok()
     }
 }

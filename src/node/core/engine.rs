@@ -12,24 +12,24 @@ use crate::catalog::{Catalog, Source};
 use crate::clock;
 use crate::command::census::Detector;
 use crate::config::{Config, Consistency, Durability};
+use crate::layout::Layout;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
-use crate::node::layout::Layout;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::Raft;
-use crate::node::standing::NodeStanding;
+use crate::node::raft_status::NodeStatus;
 use crate::rt::mesh::Mesh;
 use crate::shard::Shard;
 
+use super::auth_throttle::AuthThrottle;
 use super::barrier::Barrier;
 use super::event::Event;
 use super::eventual::Eventual;
-use super::guesses::Guesses;
 use super::message::{Message, Reads};
 use super::outbox::Outboxes;
-use super::presence::Presence;
-use super::questions::Gathers;
 use super::removals::Removals;
+use super::scatter_gather::Gathers;
+use super::shared::Shared;
 use super::writes::Writes;
 
 /// One core's part of the node.
@@ -54,7 +54,7 @@ pub struct Engine {
     /// On the Raft core.
     pub(in crate::node) raft: Option<Raft>,
     /// How the node stands in its group.
-    pub(in crate::node) stand: NodeStanding,
+    pub(in crate::node) stand: NodeStatus,
     pub(in crate::node) levels: DefaultLevels,
     pub(in crate::node) barrier: Barrier,
     pub(in crate::node) writes: Writes,
@@ -62,7 +62,7 @@ pub struct Engine {
     pub(in crate::node) out: Outboxes,
     pub(in crate::node) left: Left,
     pub(in crate::node) gathers: Gathers,
-    pub(in crate::node) guesses: Guesses,
+    pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) metrics: CoreMetrics,
     pub(in crate::node) rate: Rate,
     pub(in crate::node) memory: MemoryUsage,
@@ -145,19 +145,19 @@ impl Engine {
         raft: Option<Raft>,
         config: Config,
         events: Sender<Event>,
-        presence: Presence,
+        shared: Shared,
     ) -> Self {
         let core = mesh.core();
-        let memory = presence.memory.clone();
+        let memory = shared.memory.clone();
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
-            if let Some(abroad) = raft.abroad() {
-                abroad.attach(presence.listeners.clone(), presence.progress.clone());
+            if let Some(relay) = raft.relay() {
+                relay.attach(shared.listeners.clone(), shared.progress.clone());
             }
         }
-        let mut out = Outboxes::new(layout, mesh, &config, presence);
-        if let (Some(pen), Some(shard)) = (&mut out.pen, &shard) {
-            pen.reached(shard.applied());
+        let mut out = Outboxes::new(layout, mesh, &config, shared);
+        if let (Some(change_buffer), Some(shard)) = (&mut out.change_buffer, &shard) {
+            change_buffer.reached(shard.applied());
         }
         Engine {
             core,
@@ -167,7 +167,7 @@ impl Engine {
             shard,
             last_delivery: 0,
             raft,
-            stand: NodeStanding::default(),
+            stand: NodeStatus::default(),
             levels: DefaultLevels::of(&config),
             barrier: Barrier::new(&config),
             writes: Writes::new(core),
@@ -175,7 +175,7 @@ impl Engine {
             out,
             left: Left::default(),
             gathers: Gathers::default(),
-            guesses: Guesses::default(),
+            auth_throttle: AuthThrottle::default(),
             metrics: CoreMetrics::default(),
             rate: Rate::default(),
             startup: Startup::begin(memory.bytes()),

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::command::{At, Fanout, Flags, Listener, Spec};
+use crate::eventual::sync::News;
 use crate::eventual::{Held, Replica, Stamp};
 use crate::keyspace::{Change, Events, Keyspace};
 use crate::metrics::{CoreMetrics, Timing};
-use crate::node::eventual::News;
 use crate::node::raft_core::SEED;
-use crate::node::tracking::ClientAt;
 use crate::resp::{Args, Error, Reply, Span};
+use crate::tracking::ClientAt;
 
 use super::message::Reads;
 use super::outbox::Outboxes;

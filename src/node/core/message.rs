@@ -4,23 +4,23 @@ use std::sync::Arc;
 
 use crate::acl::User;
 use crate::catalog::Catalog;
+use crate::client::Wait;
 use crate::error::Unavailable;
+use crate::eventual::sync::News as EventualNews;
 use crate::keyspace::Victims;
 use crate::metrics::SlowEntry;
-use crate::node::blocking::Wait;
 use crate::node::cluster::digests::Point;
-use crate::node::eventual::News as EventualNews;
 use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
-use crate::node::pubsub::{Gap, Heard, Published};
-use crate::node::replicas::Part;
-use crate::node::standing::NodeStanding;
-use crate::node::tracking::News;
+use crate::node::raft_status::NodeStatus;
+use crate::psync::Part;
+use crate::pubsub::{Gap, Heard, Published};
 use crate::shard::{Caller, Delivery, Ending, Local, ShardMessage, WaiterId};
+use crate::tracking::News;
 
 use super::eventual::Changed;
-use super::questions::{Answer, Question};
+use super::scatter_gather::{Answer, Question};
 
 /// A message between two cores of a node.
 pub enum Message {
@@ -40,7 +40,7 @@ pub enum Message {
     /// A batch of the receiver's was answered by another node.
     AnsweredElsewhere(Arc<Local>, Arc<Answers>),
     /// To the Raft core: a reply to a client of another node.
-    Guest(Caller, Vec<u8>),
+    Proxied(Caller, Vec<u8>),
     /// The sender's shard has captured its part of the checkpoint, or could not.
     Captured(Result<(), String>),
     /// To the Raft core: the sender's shard has taken its part of a digest, in so many
@@ -53,7 +53,7 @@ pub enum Message {
     /// The node serves from now on.
     Open,
     /// From the Raft core: how the node stands.
-    Standing(NodeStanding),
+    Status(NodeStatus),
     /// To the Raft core, where it has no shard: the catalog is this from now on.
     Catalog(Arc<Catalog>),
     /// A question, with the number that its answer bears.
@@ -62,7 +62,7 @@ pub enum Message {
     /// What the sender published, for those who listen on the receiver's core.
     Published(Box<Published>),
     /// The same for the other nodes: to the Raft core.
-    Abroad(Box<Published>),
+    Relay(Box<Published>),
     /// How many hear what the receiver published.
     Heard(Box<Heard>),
     /// Messages were dropped after those that the sender has sent so far.
@@ -74,7 +74,7 @@ pub enum Message {
     /// What was read and changed, and who is told of it.
     Tracking(Box<News>),
     /// To the Raft core: what replicas of Redis are told of the sender's shard.
-    Passed(Box<Part>),
+    Propagated(Box<Part>),
     /// There is something to be sent to a replica of Redis, by this connection of the receiver's.
     HasMore(u64),
     /// From shard to shard.

@@ -2,18 +2,17 @@
 //!
 //! Not done here: what happens in a turn (`turn`), what clients ask for (`request`).
 
+pub mod auth_throttle;
 pub mod barrier;
 pub mod engine;
 pub mod event;
 pub mod eventual;
-pub mod guesses;
 pub mod message;
 pub mod monitors;
-mod notices;
 pub mod oom;
 pub mod outbox;
-pub mod presence;
-pub mod questions;
 mod removals;
+pub mod scatter_gather;
+pub mod shared;
 mod tracked;
 mod writes;

@@ -12,7 +12,7 @@
 use crate::clock;
 use crate::limits::RAISED_LIMIT_WAIT_MS;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::standing::NodeStanding;
+use crate::node::raft_status::NodeStatus;
 use crate::rt;
 
 /// Headroom that a follower gains or loses without any change of data: buffers come and go.
@@ -47,7 +47,7 @@ impl OomGuard {
     }
 
     /// Follows the leader's verdict and the limit.
-    pub fn follow(&mut self, stand: &NodeStanding, usage: &MemoryUsage) {
+    pub fn follow(&mut self, stand: &NodeStatus, usage: &MemoryUsage) {
         let was_flagged = std::mem::replace(&mut self.is_flagged, stand.troubles.is_memory_full);
         self.limit_bytes = stand.troubles.memory_limit_bytes;
         self.has_peers = stand.has_peers();

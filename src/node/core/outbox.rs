@@ -5,33 +5,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::acl::User;
-use crate::changes::Pen;
+use crate::changes::ChangeBuffer;
+use crate::client::{Clients, Wait};
 use crate::clock;
-use crate::command::{At, Denied, EXEC, Fanout, Flags, Listener, Spec, mutation, own, secret};
+use crate::command::{At, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret};
 use crate::config::Config;
 use crate::keyspace::{Change, Event, Events, OrderSlice};
+use crate::layout::Layout;
 use crate::metrics::{
     COMMAND, CoreMetrics, FAST_COMMAND, Refusal, SlowEntry, Timing, short_bytes_max,
 };
-use crate::node::blocking::Wait;
-use crate::node::client::Clients;
 use crate::node::cluster::digests::Point;
-use crate::node::layout::Layout;
 use crate::node::order::submission::NOBODY;
-use crate::node::pubsub::{Gap, PubSub};
-use crate::node::replicas::Followed;
-use crate::node::tracking::{ClientAt, Tracking};
+use crate::psync::HasReplicas;
+use crate::pubsub::{Gap, Notifications, PubSub, each_change};
 use crate::resp::{Args, Reply};
 use crate::rt::mesh::Mesh;
 use crate::session::Session;
 use crate::shard::{Caller, Delivery, Host, ShardMessage, WaiterId};
+use crate::tracking::{ClientAt, Tracking};
 use crate::value::Digest;
 
 use super::message::{Message, Reads, Replies};
 use super::monitors::Monitors;
-use super::notices::{Notices, each_change};
-use super::presence::Presence;
-use super::questions::{Answer, Question};
+use super::scatter_gather::{Answer, Question};
+use super::shared::Shared;
 
 /// What leaves this core at the end of the turn.
 pub(in crate::node) struct Outboxes {
@@ -51,26 +49,26 @@ pub(in crate::node) struct Outboxes {
     /// What this core asks itself.
     pub to_self: VecDeque<Message>,
     pub pubsub: PubSub,
-    pub notices: Notices,
+    pub notifications: Notifications,
     pub monitors: Monitors,
     pub tracking: Tracking,
     /// Somebody on this node tracks, on any core.
     pub is_tracked: bool,
     /// The events that somebody on this node wants to hear of.
     pub asked: Events,
-    pub followed: Followed,
+    pub followed: HasReplicas,
     /// The log index up to which the Raft core has all that this core's shard tells replicas of Redis.
     pub passed_upto: Option<u64>,
     /// Writes the change feed, where there is one.
-    pub pen: Option<Pen>,
+    pub change_buffer: Option<ChangeBuffer>,
 }
 
 impl Outboxes {
     /// Empty ones of core `mesh.core()`.
-    pub fn new(layout: Layout, mesh: Mesh<Message>, config: &Config, presence: Presence) -> Self {
+    pub fn new(layout: Layout, mesh: Mesh<Message>, config: &Config, shared: Shared) -> Self {
         let core = mesh.core();
         let shard = layout.shard_on(core);
-        let pen = presence.changes.zip(shard);
+        let change_buffer = shared.changes.zip(shard);
         let mut out = Outboxes {
             core,
             layout,
@@ -81,19 +79,19 @@ impl Outboxes {
             slowlog_us_min: 0,
             slowlog_len_max: 0,
             slowlog_entry_max: config.slowlog_entry_max(),
-            slow_ids: presence.slow_ids,
+            slow_ids: shared.slow_ids,
             latency_us_min: 0,
             refusals_len_max: 0,
             to_self: VecDeque::new(),
-            pubsub: PubSub::new(core, layout.cores, presence.listeners, presence.progress),
-            notices: Notices::default(),
+            pubsub: PubSub::new(core, layout.cores, shared.listeners, shared.progress),
+            notifications: Notifications::default(),
             monitors: Monitors::new(layout.cores),
-            tracking: Tracking::new(core, layout, presence.trackers),
+            tracking: Tracking::new(core, layout, shared.trackers),
             is_tracked: false,
             asked: Events::NONE,
-            followed: presence.followed,
+            followed: shared.followed,
             passed_upto: None,
-            pen: pen.map(|(changes, shard)| changes.pen(shard)),
+            change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
         out.configure(config);
         out
@@ -115,7 +113,7 @@ impl Outboxes {
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.refusals_len_max = config.acl_log_len_max();
         self.slow_us_min = self.slowlog_us_min.min(self.latency_us_min);
-        self.notices = Notices::new(config.keyspace_events());
+        self.notifications = Notifications::new(config.keyspace_events());
         self.tracking.set_keys_max(config.tracked_keys_max());
         self.look_at_trackers();
     }
@@ -199,7 +197,7 @@ impl Outboxes {
             };
             metrics.events.note(event, time_s, us / 1000);
         }
-        let (spec, args) = own::stands_for(spec, args);
+        let (spec, args) = custom::stands_for(spec, args);
         let is_skipped = spec.flags.has(Flags::SKIP_SLOWLOG) || spec.name.starts_with("__");
         if us < self.slowlog_us_min || is_skipped {
             return None;
@@ -250,7 +248,8 @@ impl Outboxes {
                 _ => {}
             }
         }
-        self.notices.tell(spec, args, changes, &mut self.pubsub);
+        self.notifications
+            .tell(spec, args, changes, &mut self.pubsub);
         if self.is_tracked {
             self.note_changed(by, changes);
         }
@@ -303,7 +302,7 @@ impl Outboxes {
     fn answer_guest(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
         write(&mut reply);
-        self.send(self.layout.raft_core, Message::Guest(*caller, reply));
+        self.send(self.layout.raft_core, Message::Proxied(*caller, reply));
     }
 
     /// Asks a core.
@@ -404,9 +403,9 @@ impl<C: Clients> Host for Link<'_, C> {
         let by = caller.and_then(ClientAt::of);
         self.out
             .tell_changes(self.metrics, by, spec, args, &changes);
-        if let Some(pen) = &mut self.out.pen {
+        if let Some(change_buffer) = &mut self.out.change_buffer {
             each_change(spec, args, &changes, |name, db, key| {
-                pen.note(at, db, name, key);
+                change_buffer.note(at, db, name, key);
             });
         }
     }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::command::{Combine, Flags, Group, Route, Spec};
 use crate::keyspace::{Change, Event, Events};
-use crate::node::tracking::{ClientAt, News};
 use crate::resp::Args;
 use crate::shard::Caller;
+use crate::tracking::{ClientAt, News};
 
 use super::message::Message;
 use super::outbox::Outboxes;
@@ -41,10 +41,10 @@ impl Outboxes {
     #[inline]
     pub fn look_at_trackers(&mut self) {
         self.is_tracked = self.tracking.are_there();
-        self.asked = match (self.is_tracked, &self.pen) {
-            (false, None) => self.notices.asked(),
-            (true, None) => self.notices.asked().or(CHANGES),
-            (_, Some(_)) => self.notices.asked().or(FED),
+        self.asked = match (self.is_tracked, &self.change_buffer) {
+            (false, None) => self.notifications.asked(),
+            (true, None) => self.notifications.asked().or(CHANGES),
+            (_, Some(_)) => self.notifications.asked().or(FED),
         };
         if self.followed.is() {
             self.asked = self.asked.or(Events::PASSED_ON);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::clock;
 use crate::log::Position;
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::shard::{Delivery, Local, Part};
 
 use super::entry;

@@ -26,7 +26,7 @@ use futures::channel::oneshot;
 use crate::clock;
 use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_AGAIN_MS};
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 
 use super::entry::{BatchName, EntryWriter};
 use super::queue::{Taker, Way};

@@ -10,20 +10,20 @@
 //! Not done here: the calls between nodes (`cluster`), the shards' work on a delivery
 //! (`crate::shard`).
 
+mod batching;
 mod deliver;
 pub mod entry;
-mod forming;
+mod eviction;
 pub mod forward;
-pub mod guests;
+mod group_commit;
 pub mod memory_usage;
-mod pace;
-mod patience;
+pub mod proxied;
 pub mod proxy;
 mod queue;
-mod room;
 pub mod sequencer;
 #[cfg(test)]
 mod sequencer_model_tests;
 #[cfg(test)]
 mod sequencer_tests;
 pub mod submission;
+mod timeouts;

@@ -2,7 +2,7 @@
 //!
 //! A follower answers its clients from its own shards, as it applies the log. One whose disk is full applies
 //! nothing new, and one that was away has much to apply first. Meanwhile what its clients ask goes to the
-//! leader with all that it takes to answer it, one call at a time, and the replies come back: see `guests`.
+//! leader with all that it takes to answer it, one call at a time, and the replies come back: see `proxied`.
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
@@ -29,7 +29,7 @@ use crate::clock;
 use crate::command::{by_id, mutation};
 use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_AGAIN_MS};
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::resp::Protocol;
 use crate::shard::Caller;
 

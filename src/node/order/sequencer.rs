@@ -19,7 +19,7 @@
 //! - Moments are on the steady clock: waiting goes on where somebody sets the time. An entry's stamp
 //!   is Unix time.
 //!
-//! Not done here: what goes from node to node (`forward` keeps the books, `relay` makes the calls).
+//! Not done here: what goes from node to node (`forward` keeps the books, `rpc` makes the calls).
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::checkpoint::{Feeder, Supply};
+use crate::checkpoint::{Feeder, SnapshotReader};
 use crate::clock;
 use crate::command::Rng;
 use crate::error::Unavailable;
@@ -37,19 +37,19 @@ use crate::keyspace::OrderSlice;
 use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS};
 use crate::log::Position;
 use crate::lua;
-use crate::node::standing::{Authority, Proposer, Standing};
+use crate::node::raft_status::{Authority, Proposer, RaftStatus};
 use crate::rt::Parker;
 use crate::shard::{Delivery, Local, Part};
 
+use super::batching::calls;
 use super::deliver::{reads_part, reads_part_of};
 use super::entry;
-use super::forming::calls;
+use super::eviction::Eviction;
 use super::forward::{Foreign, ForeignAnswer, Forwarding, RelayCounts};
-use super::guests::Guests;
-use super::pace::Pace;
+use super::group_commit::GroupCommit;
+use super::proxied::ProxiedClients;
 use super::proxy::{Answers, Proxying};
 use super::queue::{Batch, Data, Queue, Way};
-use super::room::Room;
 use super::submission::Submission;
 
 /// Batches in, deliveries out. Lives on the Raft core; the group's applier and the core's main
@@ -58,7 +58,7 @@ pub struct Sequencer {
     pub state: RefCell<State>,
     pub parker: Parker,
     /// Clients of other nodes.
-    pub guests: Guests,
+    pub proxied: ProxiedClients,
 }
 
 pub struct State {
@@ -86,12 +86,12 @@ pub struct State {
     /// The write of the entry in flight has ended, and the next may follow while this one is
     /// replicated and applied.
     pub write_ended: bool,
-    pub pace: Pace,
+    pub group_commit: GroupCommit,
     /// The next entry waits for more commands until then.
     pub collects_until: Option<Instant>,
     /// Something happened since [`Sequencer::propose`] last looked.
     pub fresh: bool,
-    pub standing: Standing,
+    pub standing: RaftStatus,
     /// When it was last looked at; 0: it is to be looked at anew.
     pub looked_ms: u64,
     pub next_tag: u64,
@@ -117,7 +117,7 @@ pub struct State {
     /// Index of the last entry that had batches.
     written_index: u64,
     /// How full the memory is, and what may make room.
-    pub room: Room,
+    pub room: Eviction,
     /// Why this node cannot serve what needs its log or its state to be up to date.
     pub trouble: Option<Unavailable>,
     /// Batches sent to a leader; batches of other nodes that were proposed.
@@ -151,7 +151,7 @@ impl Sequencer {
         Sequencer {
             state: RefCell::new(State::new(node)),
             parker,
-            guests: Guests::default(),
+            proxied: ProxiedClients::default(),
         }
     }
 
@@ -170,9 +170,9 @@ impl Sequencer {
     /// A write of the log has ended.
     pub fn write_ended(&self) {
         let mut state = self.state.borrow_mut();
-        state.pace.written(Instant::now());
+        state.group_commit.written(Instant::now());
         let alone = state.standing.authority == Authority::Alone;
-        let may_follow = alone || !state.pace.waits_for_commit();
+        let may_follow = alone || !state.group_commit.waits_for_commit();
         state.write_ended = may_follow && !state.proposals.is_empty();
         state.fresh |= state.write_ended;
     }
@@ -214,7 +214,7 @@ impl Sequencer {
     /// Has every shard replace its keyspace by its part of a checkpoint of the state at `position`.
     /// What is committed from here on stands behind it. A batch that was sent may be in the part
     /// of the log that is not met here: its outcome is uncertain.
-    pub fn replace(&self, position: Position, supply: Arc<Supply>) {
+    pub fn replace(&self, position: Position, supply: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
         state.pass_over(position);
         state.deliver(None, Bytes::new(), Vec::new());
@@ -299,7 +299,7 @@ impl Sequencer {
 
     /// How this node stood when it was last looked at, and the moment that what it has delivered is
     /// no older than; 0 where there was none.
-    pub fn standing(&self) -> (Standing, u64) {
+    pub fn standing(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
         (state.standing, state.current.0)
     }
@@ -332,10 +332,10 @@ impl State {
             round_after_ms: 0,
             turned_ms: 0,
             write_ended: false,
-            pace: Pace::default(),
+            group_commit: GroupCommit::default(),
             collects_until: None,
             fresh: false,
-            standing: Standing::default(),
+            standing: RaftStatus::default(),
             looked_ms: 0,
             next_tag: 0,
             // Far from where any other start began, whatever the clock says.
@@ -352,7 +352,7 @@ impl State {
             at_all: Vec::new(),
             digest_due: None,
             written_index: 0,
-            room: Room::default(),
+            room: Eviction::default(),
             trouble: None,
             counts: RelayCounts::default(),
         }
@@ -388,7 +388,7 @@ impl State {
         self.fresh = true;
     }
 
-    pub fn look(&mut self, standing: Standing) {
+    pub fn look(&mut self, standing: RaftStatus) {
         if self.standing != standing {
             if standing.term > self.standing.term {
                 self.leave_term();
@@ -466,7 +466,7 @@ impl State {
                 .for_each(|answer| answer.end(Ok(())));
             if self.standing.authority != Authority::Alone {
                 let commands = answered + self.commands_waiting();
-                self.pace.collect(commands, Instant::now());
+                self.group_commit.collect(commands, Instant::now());
             }
         }
         if !parts.is_empty() {
@@ -501,7 +501,7 @@ impl State {
         let place = self.proposals.iter().position(|one| one.tag == tag)?;
         self.write_ended = false;
         self.room.ended(tag);
-        self.pace.ended(tag, Instant::now());
+        self.group_commit.ended(tag, Instant::now());
         self.proposals.remove(place)
     }
 

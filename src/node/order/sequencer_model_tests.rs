@@ -12,7 +12,7 @@ use crate::error::Unavailable;
 use crate::limits::{BATCH_PATIENCE_MS, ENTRY_BYTES_SOFT};
 use crate::log::Position;
 use crate::node::order::submission::Submission;
-use crate::node::standing::{Authority, Proposer, Standing};
+use crate::node::raft_status::{Authority, Proposer, RaftStatus};
 use crate::shard::Local;
 
 use super::entry::{self, HEAD_BYTES};
@@ -26,14 +26,14 @@ const LARGE_EVERY: u64 = 25;
 
 /// What a node's group takes, and how the node believes to stand.
 struct Group {
-    standing: Cell<Standing>,
+    standing: Cell<RaftStatus>,
     taken: RefCell<Vec<(u64, Bytes)>>,
     /// It hands the lead over, or tries to: nothing is taken.
     handing_over: Cell<bool>,
 }
 
 impl Proposer for Group {
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         self.standing.get()
     }
 
@@ -173,7 +173,7 @@ impl World {
         self.nodes[node]
             .group
             .standing
-            .set(Standing { term, authority });
+            .set(RaftStatus { term, authority });
         for tag in std::mem::take(&mut self.nodes[node].overtaken) {
             self.nodes[node].state.failed(tag, &Unavailable::Uncertain);
         }

@@ -10,14 +10,14 @@ use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX};
 use crate::log::Position;
 use crate::node::order::submission::Submission;
-use crate::node::standing::{Authority, Proposer, Standing};
+use crate::node::raft_status::{Authority, Proposer, RaftStatus};
 use crate::resp::Protocol;
 use crate::rt::{Doorbell, Parker};
 use crate::shard::{Caller, Local};
 
 use super::entry::{self, BatchName, HEAD_BYTES};
 use super::forward::{Foreign, ForeignAnswer, Forwarded};
-use super::guests::ELSEWHERE;
+use super::proxied::ELSEWHERE;
 use super::proxy::{Answers, ProxyEnd, Proxying};
 use super::sequencer::{Outgoing, Sequencer, State};
 
@@ -26,8 +26,8 @@ use super::sequencer::{Outgoing, Sequencer, State};
 struct Taken(RefCell<Vec<(u64, Bytes)>>);
 
 impl Proposer for Taken {
-    fn standing(&self) -> Standing {
-        Standing {
+    fn standing(&self) -> RaftStatus {
+        RaftStatus {
             term: 1,
             authority: Authority::Alone,
         }
@@ -117,7 +117,7 @@ fn entries_read_back_however_many_batches_wait() {
 fn what_a_checkpoint_may_hold_is_uncertain() {
     let (mut state, group) = (State::new(7), Taken::default());
     let authority = Authority::Leader { has_quorum: true };
-    let standing = Standing { term: 1, authority };
+    let standing = RaftStatus { term: 1, authority };
     for number in [0, 8, 1] {
         state.submit(batch(number), 1);
     }
@@ -160,7 +160,7 @@ fn what_a_checkpoint_may_hold_is_uncertain() {
 #[test]
 fn nobody_waits_for_a_leader_of_an_older_term() {
     let mut state = State::new(7);
-    let follower = |term, leader| Standing {
+    let follower = |term, leader| RaftStatus {
         term,
         authority: Authority::Follower { leader },
     };
@@ -196,7 +196,7 @@ fn nobody_waits_for_a_leader_of_an_older_term() {
 #[test]
 fn a_read_index_of_an_older_term_is_requested_again() {
     let mut state = State::new(7);
-    let follower = |term, leader| Standing {
+    let follower = |term, leader| RaftStatus {
         term,
         authority: Authority::Follower { leader },
     };
@@ -219,7 +219,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
 #[test]
 fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
     let mut state = State::new(7);
-    state.look(Standing {
+    state.look(RaftStatus {
         term: 1,
         authority: Authority::Follower { leader: 8 },
     });
@@ -248,7 +248,7 @@ const OTHER: u64 = 8;
 fn lead_under_load(own: (usize, usize), other: (usize, usize), entries: usize) -> Vec<Vec<Wrote>> {
     let (mut state, group) = (State::new(OWN), Taken::default());
     let authority = Authority::Leader { has_quorum: true };
-    state.look(Standing { term: 1, authority });
+    state.look(RaftStatus { term: 1, authority });
     let (mut numbers, mut made) = (0, Vec::new());
     let (mut own_wait, mut others_wait) = (0, 0);
     for index in 1..=entries as u64 {
@@ -361,7 +361,7 @@ fn commands(client: u64) -> Submission {
 fn a_leader_serves_for_a_node_without_room() {
     let mut state = State::new(7);
     state.trouble = Some(Unavailable::NoRoom("full".to_string()));
-    state.look(Standing {
+    state.look(RaftStatus {
         term: 1,
         authority: Authority::Follower { leader: 9 },
     });

@@ -8,7 +8,6 @@ use futures::channel::oneshot;
 use futures::stream::{self, StreamExt};
 use tempfile::TempDir;
 
-use super::Joint;
 use crate::checkpoint::Store;
 use crate::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
 use crate::log::Position;
@@ -17,13 +16,15 @@ use crate::raft::{Applier, CheckpointMeta};
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
 
-fn joint() -> (TempDir, Rc<Joint>) {
+use super::StateMachine;
+
+fn state_machine() -> (TempDir, Rc<StateMachine>) {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(dir.path()).unwrap());
     let sequencer = Rc::new(Sequencer::new(7, Parker::new(Doorbell::new().unwrap())));
     (
         dir,
-        Rc::new(Joint::new(sequencer, store, 1, 3, Rc::default())),
+        Rc::new(StateMachine::new(sequencer, store, 1, 3, Rc::default())),
     )
 }
 
@@ -36,52 +37,52 @@ fn at(index: u64) -> Position {
 }
 
 /// Applies entries until back-pressure begins, and holds their deliveries as a stalled shard does.
-fn fill(joint: &Joint, entry_bytes: usize) -> Vec<Outgoing> {
+fn fill(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
     let (payload, mut held) = (Bytes::from(vec![0xFF; entry_bytes]), Vec::new());
-    while joint.has_room() {
+    while state_machine.has_room() {
         assert!(held.len() < 100_000, "no back-pressure");
-        joint.apply(
-            at(joint.sequencer.position().index + 1),
+        state_machine.apply(
+            at(state_machine.sequencer.position().index + 1),
             None,
             payload.clone(),
         );
-        held.push(joint.sequencer.next_outgoing().unwrap());
+        held.push(state_machine.sequencer.next_outgoing().unwrap());
     }
     held
 }
 
-fn install(joint: &Joint, index: u64) {
+fn install(state_machine: &StateMachine, index: u64) {
     let meta = CheckpointMeta {
         position: at(index),
         membership: Bytes::new(),
     };
-    drop(joint.install(meta, stream::empty().boxed_local()));
+    drop(state_machine.install(meta, stream::empty().boxed_local()));
 }
 
 #[test]
 fn a_stalled_shard_holds_a_bounded_number_of_bytes() {
-    let (_dir, joint) = joint();
+    let (_dir, state_machine) = state_machine();
     for bytes in [32, 10_000, 1 << 20] {
         let expected = APPLY_BACKLOG_BYTES_MAX.div_ceil(bytes + APPLY_ENTRY_OVERHEAD_BYTES);
-        assert_eq!(fill(&joint, bytes).len(), expected);
+        assert_eq!(fill(&state_machine, bytes).len(), expected);
     }
-    assert_eq!(fill(&joint, 3 * APPLY_BACKLOG_BYTES_MAX).len(), 2);
+    assert_eq!(fill(&state_machine, 3 * APPLY_BACKLOG_BYTES_MAX).len(), 2);
 }
 
 #[test]
 fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
     run_test(async {
-        let (_dir, joint) = joint();
+        let (_dir, state_machine) = state_machine();
         for stops in [false, true] {
-            let held = fill(&joint, 1 << 20);
-            let (waiting, (sender, mut result)) = (joint.clone(), oneshot::channel());
+            let held = fill(&state_machine, 1 << 20);
+            let (waiting, (sender, mut result)) = (state_machine.clone(), oneshot::channel());
             rt::spawn(async move { sender.send(waiting.wait_for_capacity().await).unwrap() });
             for _ in 0..10 {
                 rt::yield_now().await;
             }
             assert!(result.try_recv().unwrap().is_none());
             match stops {
-                true => joint.backlog.close(),
+                true => state_machine.backlog.close(),
                 false => std::thread::spawn(|| drop(held)).join().unwrap(),
             }
             assert_eq!(result.await.unwrap().is_err(), stops);
@@ -92,26 +93,26 @@ fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
 #[test]
 #[should_panic(expected = "log index 3 applied after 3")]
 fn an_index_is_not_applied_twice() {
-    let (_dir, joint) = joint();
-    joint.skip(at(2), None);
-    joint.part(at(3));
-    joint.apply(at(3), None, Bytes::new());
+    let (_dir, state_machine) = state_machine();
+    state_machine.skip(at(2), None);
+    state_machine.part(at(3));
+    state_machine.apply(at(3), None, Bytes::new());
 }
 
 #[test]
 #[should_panic(expected = "log index 12 applied after 10")]
 fn only_a_checkpoint_install_skips_indexes() {
-    let (_dir, joint) = joint();
-    joint.skip(at(0), None);
-    install(&joint, 9);
-    joint.skip(at(10), None);
-    joint.skip(at(12), None);
+    let (_dir, state_machine) = state_machine();
+    state_machine.skip(at(0), None);
+    install(&state_machine, 9);
+    state_machine.skip(at(10), None);
+    state_machine.skip(at(12), None);
 }
 
 #[test]
 #[should_panic(expected = "checkpoint at log index 4 installed after 5")]
 fn an_older_checkpoint_is_not_installed() {
-    let (_dir, joint) = joint();
-    joint.skip(at(5), None);
-    install(&joint, 4);
+    let (_dir, state_machine) = state_machine();
+    state_machine.skip(at(5), None);
+    install(&state_machine, 4);
 }

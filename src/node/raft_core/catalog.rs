@@ -15,7 +15,7 @@ use crate::command::Asked;
 use crate::config::Config;
 use crate::error::Fatal;
 use crate::limits::VERSIONS_ASKED_MS;
-use crate::node::standing::{Authority, Proposer};
+use crate::node::raft_status::{Authority, Proposer};
 use crate::rt;
 
 use super::Raft;
@@ -167,18 +167,18 @@ impl Raft {
         self.follow_memory(catalog);
         self.sequencer
             .set_evicts(catalog.eviction().policy.is_some() && !catalog.follows());
-        let (keeper, version) = (&self.catalog, catalog.version());
-        keeper.proposed_ms.set(None);
-        if keeper.version.replace(version) == version {
+        let (feed_writer, version) = (&self.catalog, catalog.version());
+        feed_writer.proposed_ms.set(None);
+        if feed_writer.version.replace(version) == version {
             return;
         }
         tracing::info!("the cluster speaks version {version}");
         if let Some(cluster) = &self.cluster {
-            cluster.relay.transport.set_cluster_version(version);
+            cluster.rpc.transport.set_cluster_version(version);
         }
         // A simulated disk has no such file.
         if !cfg!(feature = "sim") {
-            let directory = keeper.directory.clone();
+            let directory = feed_writer.directory.clone();
             rt::spawn(async move {
                 let raise = move || directory::raise(&directory, version);
                 if let Err(error) = rt::file::blocking(raise).await {
@@ -199,38 +199,38 @@ impl Raft {
         if !self.is_alone() {
             return true;
         }
-        let keeper = &self.catalog;
+        let feed_writer = &self.catalog;
         let is_too_new =
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
         let is_settled = catalog.version() >= version::spoken()
-            && keeper.differing(catalog).iter().all(is_too_new)
-            && keeper.users_asked(catalog).is_none();
+            && feed_writer.differing(catalog).iter().all(is_too_new)
+            && feed_writer.users_asked(catalog).is_none();
         if is_settled {
             // What a client sets from now on is newer.
-            keeper.forget_lines(catalog);
-            keeper.reset.take();
+            feed_writer.forget_lines(catalog);
+            feed_writer.reset.take();
         }
         is_settled
     }
 
     /// What this node has to write into the catalog now. About ten times a second.
     pub fn catalog_change(&self, catalog: &Catalog) -> Option<Change> {
-        let keeper = &self.catalog;
+        let feed_writer = &self.catalog;
         let standing = Proposer::standing(&self.group);
         // One that is on its way is not proposed again before it may be lost.
-        let is_under_way = keeper.proposed_ms.get().is_some_and(|at| !is_due(at));
+        let is_under_way = feed_writer.proposed_ms.get().is_some_and(|at| !is_due(at));
         if !standing.leads() {
-            keeper.told.take();
+            feed_writer.told.take();
             let knows_all = catalog.has_begun() && self.has_caught_up();
-            if knows_all && keeper.has_say() {
-                keeper.forget_lines(catalog);
+            if knows_all && feed_writer.has_say() {
+                feed_writer.forget_lines(catalog);
             }
             let may_ask = knows_all && !is_under_way;
             let reset = may_ask
-                .then(|| keeper.default_user_reset(catalog))
+                .then(|| feed_writer.default_user_reset(catalog))
                 .flatten();
             if reset.is_some() {
-                keeper.proposed_ms.set(Some(clock::steady_ms()));
+                feed_writer.proposed_ms.set(Some(clock::steady_ms()));
             }
             return reset;
         }
@@ -238,12 +238,13 @@ impl Raft {
             return None;
         }
         let is_alone = standing.authority == Authority::Alone;
-        let mut told = keeper.told.take();
-        if catalog.version() < version::spoken() && (is_alone || is_due(keeper.asked_ms.get())) {
-            keeper.asked_ms.set(clock::steady_ms());
+        let mut told = feed_writer.told.take();
+        if catalog.version() < version::spoken() && (is_alone || is_due(feed_writer.asked_ms.get()))
+        {
+            feed_writer.asked_ms.set(clock::steady_ms());
             match &self.cluster {
                 Some(cluster) if !is_alone => {
-                    let (cluster, told) = (cluster.clone(), keeper.told.clone());
+                    let (cluster, told) = (cluster.clone(), feed_writer.told.clone());
                     rt::spawn(async move {
                         let spoken = cluster.spoken_by_all().await;
                         told.set(Some(spoken.unwrap_or(version::FIRST)));
@@ -256,11 +257,11 @@ impl Raft {
         if told.is_none() && !catalog.has_begun() && catalog.version() < version::spoken() {
             return None;
         }
-        let change = keeper.change(catalog, is_alone, told);
-        let change = change.or_else(|| keeper.default_user_reset(catalog));
+        let change = feed_writer.change(catalog, is_alone, told);
+        let change = change.or_else(|| feed_writer.default_user_reset(catalog));
         match change {
-            Some(_) => keeper.proposed_ms.set(Some(clock::steady_ms())),
-            None => keeper.forget_lines(catalog),
+            Some(_) => feed_writer.proposed_ms.set(Some(clock::steady_ms())),
+            None => feed_writer.forget_lines(catalog),
         }
         change
     }

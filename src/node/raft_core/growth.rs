@@ -4,7 +4,7 @@
 //! What the log had grown by counts on where the checkpoint comes to nothing: the next is due at
 //! once, and is tried a second later.
 
-use super::joint::Joint;
+use super::state_machine::StateMachine;
 
 /// How long after the last try the next may begin, in ms.
 const TRY_AGAIN_MS: u64 = 1000;
@@ -43,7 +43,7 @@ impl Growth {
     }
 }
 
-impl Joint {
+impl StateMachine {
     /// Whether a checkpoint is to begin, with a log of so many bytes. It then counts as tried. To
     /// be asked about ten times a second.
     pub fn take_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
@@ -80,38 +80,38 @@ mod tests {
 
     const LOG_BYTES_MAX: u64 = 1000;
 
-    fn joint(store: Store) -> Joint {
+    fn state_machine(store: Store) -> StateMachine {
         let parker = Parker::new(Doorbell::new().unwrap());
         let sequencer = Rc::new(Sequencer::new(7, parker));
-        Joint::new(sequencer, Arc::new(store), 1, 3, Rc::default())
+        StateMachine::new(sequencer, Arc::new(store), 1, 3, Rc::default())
     }
 
     /// Makes a checkpoint of nothing at `index`, or gives it up.
-    async fn checkpoint(joint: &Joint, index: u64, gives_up: bool) -> bool {
+    async fn checkpoint(state_machine: &StateMachine, index: u64, gives_up: bool) -> bool {
         let position = Position {
             term: 1,
             leader: 7,
             index,
         };
-        joint.sequencer.begin_at(position);
+        state_machine.sequencer.begin_at(position);
         let shard = async {
             let delivery = loop {
-                match joint.sequencer.next_outgoing() {
+                match state_machine.sequencer.next_outgoing() {
                     Some(Outgoing::Deliver(delivery)) => break delivery,
                     _ => rt::sleep(Duration::from_millis(1)).await,
                 }
             };
             if gives_up {
-                joint.give_up_capture();
+                state_machine.give_up_capture();
             } else {
                 let (mut keyspace, mut chunk) = (Keyspace::new(3), Vec::new());
                 keyspace.begin_capture(None, 1 << 20);
                 assert!(keyspace.capture_slice(1 << 20, &mut chunk) == Slice::Last);
                 delivery.capture.as_ref().unwrap().put(chunk).await.unwrap();
             }
-            joint.captured(Ok(()));
+            state_machine.captured(Ok(()));
         };
-        let (made, ()) = futures::join!(joint.build_checkpoint(position), shard);
+        let (made, ()) = futures::join!(state_machine.build_checkpoint(position), shard);
         made.is_ok()
     }
 
@@ -122,12 +122,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         run_test(async move {
-            let joint = joint(store);
+            let state_machine = state_machine(store);
             let mut log_bytes = LOG_BYTES_MAX;
             let due = |log_bytes, in_ms| {
-                joint.take_due(log_bytes, LOG_BYTES_MAX, clock::steady_ms() + in_ms)
+                state_machine.take_due(log_bytes, LOG_BYTES_MAX, clock::steady_ms() + in_ms)
             };
-            joint.sequencer.begin_at(Position {
+            state_machine.sequencer.begin_at(Position {
                 index: 1,
                 ..Position::default()
             });
@@ -135,23 +135,23 @@ mod tests {
             log_bytes += 1;
             assert!(due(log_bytes, 0));
             assert!(!due(log_bytes, 0), "one at a time");
-            assert!(!checkpoint(&joint, 2, true).await);
+            assert!(!checkpoint(&state_machine, 2, true).await);
             assert!(!due(log_bytes, 100), "not so soon");
             assert!(due(log_bytes, 2000));
-            assert!(!checkpoint(&joint, 3, true).await);
+            assert!(!checkpoint(&state_machine, 3, true).await);
             // One that is asked for covers it as well.
-            assert!(checkpoint(&joint, 4, false).await);
-            joint.sequencer.begin_at(Position {
+            assert!(checkpoint(&state_machine, 4, false).await);
+            state_machine.sequencer.begin_at(Position {
                 index: 5,
                 ..Position::default()
             });
-            let next_bytes = joint.store.newest().unwrap().next_bytes();
+            let next_bytes = state_machine.store.newest().unwrap().next_bytes();
             let grown = LOG_BYTES_MAX.max(next_bytes);
             log_bytes += grown;
             assert!(!due(log_bytes, 4000));
             log_bytes += 1;
             assert!(due(log_bytes, 6000));
-            joint.note_installed(4);
+            state_machine.note_installed(4);
             assert!(!due(log_bytes, 8000), "the other node's covers it");
         });
     }

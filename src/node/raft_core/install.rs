@@ -30,7 +30,7 @@ use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::rt;
 
-use super::joint::Joint;
+use super::state_machine::StateMachine;
 
 /// What is on its way from another node.
 #[derive(Default)]
@@ -118,7 +118,7 @@ fn refused() -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, why)
 }
 
-impl Joint {
+impl StateMachine {
     /// Makes room for a checkpoint of the node's own.
     ///
     /// # Errors
@@ -153,7 +153,7 @@ impl Joint {
     }
 
     /// Writes what another node sends beside this node's own checkpoint. Answers with a stream
-    /// that stands for it, for [`Joint::install_received`].
+    /// that stands for it, for [`StateMachine::install_received`].
     pub async fn receive_pieces(&self, meta: CheckpointMeta, pieces: Chunks) -> io::Result<Chunks> {
         if self.incoming.staged.0.borrow().is_some() {
             return Err(refused());

@@ -15,8 +15,7 @@ use crate::metrics::Timing;
 use crate::node::Sequencer;
 use crate::node::order::entry::HEAD_BYTES;
 use crate::node::order::sequencer::Outgoing;
-use crate::node::order::submission::Submission;
-use crate::node::order::submission::nobodys;
+use crate::node::order::submission::{Submission, nobodys};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
 use crate::raft::{Applier, Group, GroupOptions, Member};
 use crate::resp::{Args, Reply};
@@ -25,7 +24,7 @@ use crate::shard::{Caller, Captured, Host, Shard, ShardMessage, WaiterId};
 use crate::slot::slot_of;
 use crate::value::Digest;
 
-use super::joint::Joint;
+use super::state_machine::StateMachine;
 
 const SHARDS: usize = 2;
 const SEED: u64 = 5;
@@ -74,7 +73,7 @@ struct Kept {
 struct Running {
     group: Group,
     sequencer: Rc<Sequencer>,
-    joint: Rc<Joint>,
+    state_machine: Rc<StateMachine>,
     store: Arc<Store>,
     shards: Rc<RefCell<Vec<Shard>>>,
     stopped: Rc<Cell<bool>>,
@@ -90,7 +89,7 @@ impl Running {
         let store = Arc::new(Store::open(left.path()).unwrap());
         *kept.dir.borrow_mut() = left;
         let shards = load(&store);
-        let joint = Rc::new(Joint::new(
+        let state_machine = Rc::new(StateMachine::new(
             sequencer.clone(),
             store.clone(),
             SHARDS,
@@ -100,11 +99,11 @@ impl Running {
         let members = (1..=3).map(|id| Member::new(id, format!("node-{id}")));
         let options = GroupOptions::member(kept.id, members.collect());
         let (log, votes) = (kept.log.clone(), kept.votes.clone());
-        let group = start_on(lan, options, log, votes, joint.clone()).await;
+        let group = start_on(lan, options, log, votes, state_machine.clone()).await;
         let running = Running {
             group,
             sequencer,
-            joint,
+            state_machine,
             store,
             shards: Rc::new(RefCell::new(shards)),
             stopped: Rc::default(),
@@ -116,7 +115,7 @@ impl Running {
     /// What the cores' main tasks do in a node.
     fn spawn_turns(&self) {
         let (group, sequencer) = (self.group.clone(), self.sequencer.clone());
-        let (joint, shards) = (self.joint.clone(), self.shards.clone());
+        let (state_machine, shards) = (self.state_machine.clone(), self.shards.clone());
         let stopped = self.stopped.clone();
         rt::spawn(async move {
             while !stopped.get() {
@@ -134,7 +133,7 @@ impl Running {
                     shard.run(&mut Nowhere);
                     shard.replace_turn(0, &mut Nowhere);
                     if let Captured::End(result) = shard.capture_turn(16 * 1024) {
-                        joint.captured(result);
+                        state_machine.captured(result);
                     }
                 }
                 rt::sleep(Duration::from_millis(1)).await;
@@ -273,7 +272,7 @@ fn a_node_behind_the_purged_log_is_given_the_checkpoint_and_goes_on() {
         // It starts again from what it was given.
         back.stop().await;
         let again = Running::start(&lan, &kept[away]).await;
-        assert_eq!(again.joint.checkpoint(), Some(meta));
+        assert_eq!(again.state_machine.checkpoint(), Some(meta));
         agree(&[leader, &again]).await;
         for node in nodes.into_iter().chain([again]) {
             node.stop().await;

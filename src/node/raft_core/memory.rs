@@ -76,15 +76,15 @@ impl Raft {
     /// What this node has to tell the others of its memory. About ten times a second.
     pub fn memory_change(&self, catalog: &Catalog) -> Option<Change> {
         self.find_limit(Some(catalog));
-        let keeper = &self.memory;
+        let feed_writer = &self.memory;
         let now_ms = clock::steady_ms();
         let is_on_its_way = |at: u64| now_ms.saturating_sub(at) < VERSIONS_ASKED_MS;
-        if keeper.proposed_ms.get().is_some_and(is_on_its_way) {
+        if feed_writer.proposed_ms.get().is_some_and(is_on_its_way) {
             return None;
         }
         let state = self.group.state();
         let mut change = Change::default();
-        let own_bytes = keeper.own_bytes.get();
+        let own_bytes = feed_writer.own_bytes.get();
         let mut limits = catalog.memory_limits();
         let told = limits.find(|(node, _)| *node == state.node_id);
         if told.map_or(0, |(_, bytes)| bytes) != own_bytes {
@@ -105,7 +105,7 @@ impl Raft {
         if change.rows.is_empty() {
             return None;
         }
-        keeper.proposed_ms.set(Some(now_ms));
+        feed_writer.proposed_ms.set(Some(now_ms));
         Some(change)
     }
 }

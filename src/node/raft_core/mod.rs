@@ -17,27 +17,24 @@
 mod apply_tests;
 mod backlog;
 mod catalog;
+mod degraded;
 mod growth;
 mod install;
-mod joint;
 #[cfg(test)]
 mod lagging_tests;
 mod leaving;
 mod memory;
 mod migration;
-mod outpour;
-mod pulse;
 mod recover;
 mod reports;
 mod saves;
+mod stall_detector;
 mod start;
+mod state_machine;
 mod timed_log;
-mod trouble;
 mod view;
 
 pub use catalog::catalog_of_witness;
-pub use joint::Joint;
-pub use outpour::{Destination, Snapshot, check_complete};
 pub use recover::recover;
 #[cfg(feature = "sim")]
 pub use recover::recover_on;
@@ -45,6 +42,7 @@ pub use saves::Save;
 #[cfg(feature = "sim")]
 pub use start::{Kept, start_raft_on};
 pub use start::{SEED, let_go, start_raft, stop_raft};
+pub use state_machine::StateMachine;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -61,23 +59,24 @@ use crate::limits::{
 use crate::log::Log;
 use crate::lua;
 use crate::metrics::PersistenceInfo;
-use crate::node::cluster::abroad::Abroad;
 use crate::node::cluster::cluster_id::ClusterId;
-use crate::node::cluster::copies::{Copies, Need, Want};
 use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::Cluster;
 use crate::node::order::sequencer::Sequencer;
-use crate::node::standing::{Authority, News, NodeStanding, Proposer, Standing, Troubles};
+use crate::pubsub::Relay;
 use crate::raft::{Group, Member};
 use crate::rt;
 
+use super::cluster::acks::{Copies, Need, Want};
+use super::raft_status::{Authority, News, NodeStatus, Proposer, RaftStatus, Troubles};
+
 use catalog::CatalogKeeper;
+use degraded::Condition;
 use leaving::Leaving;
 use memory::MemoryKeeper;
 use reports::Reports;
 use start::admission;
 use timed_log::Clockwork;
-use trouble::Condition;
 
 /// How often what was written at `medium` is synced.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -87,7 +86,7 @@ pub struct Raft {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub log: Rc<dyn Log>,
-    pub joint: Rc<Joint>,
+    pub state_machine: Rc<StateMachine>,
     /// Absent where no port is left for peers.
     pub cluster: Option<Rc<Cluster>>,
     pub cluster_id: Rc<ClusterId>,
@@ -115,7 +114,7 @@ pub struct Raft {
 }
 
 impl Proposer for Group {
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         let now = Group::standing(self);
         let authority = match now.leader {
             _ if now.alone => Authority::Alone,
@@ -128,7 +127,7 @@ impl Proposer for Group {
             Some(leader) if now.has_quorum => Authority::Follower { leader },
             _ => Authority::Lost,
         };
-        Standing {
+        RaftStatus {
             term: now.term,
             authority,
         }
@@ -148,10 +147,10 @@ impl Raft {
         self.clockwork.slow_ms_min.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
             let bytes_per_second = config.checkpoint_send_bytes_per_second();
-            let transport = &cluster.relay.transport;
+            let transport = &cluster.rpc.transport;
             transport.set_checkpoint_bytes_per_second(bytes_per_second);
             transport.set_admission(admission(config));
-            cluster.relay.reads_by_lease.set(config.reads_by_lease());
+            cluster.rpc.reads_by_lease.set(config.reads_by_lease());
         }
     }
 
@@ -168,7 +167,7 @@ impl Raft {
             });
         }
         if let Some(cluster) = &self.cluster {
-            cluster.relay.run();
+            cluster.rpc.run();
         }
         proposed
     }
@@ -186,8 +185,8 @@ impl Raft {
         self.copies.look_at_voters(self.sequencer.standing().0);
         self.report();
         if let Some(cluster) = &self.cluster {
-            cluster.relay.abroad.tick();
-            cluster.relay.ask_whether_busy();
+            cluster.rpc.relay.tick();
+            cluster.rpc.ask_whether_busy();
         }
     }
 
@@ -205,8 +204,8 @@ impl Raft {
     }
 
     /// The way of messages to other nodes, where there may be some.
-    pub fn abroad(&self) -> Option<&Rc<Abroad>> {
-        self.cluster.as_ref().map(|cluster| &cluster.relay.abroad)
+    pub fn relay(&self) -> Option<&Rc<Relay>> {
+        self.cluster.as_ref().map(|cluster| &cluster.rpc.relay)
     }
 
     /// A shard has run all that the log held before this start. Answers whether it was the last.
@@ -216,7 +215,7 @@ impl Raft {
     }
 
     /// Has `stand` follow how the node stands now.
-    pub fn follow(&self, stand: &mut NodeStanding) -> News {
+    pub fn follow(&self, stand: &mut NodeStatus) -> News {
         let (standing, fresh_ms) = self.sequencer.standing();
         let voters_missing = self.copies.are_voters_missing();
         let is_memory_full = match standing.leads() {
@@ -237,8 +236,8 @@ impl Raft {
     /// Whether the main task has something to send.
     pub fn has_work(&self) -> bool {
         let has_mail = || {
-            let relay = self.cluster.as_ref().map(|cluster| &cluster.relay);
-            relay.is_some_and(|relay| relay.abroad.has_mail() || relay.eventual.has_questions())
+            let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
+            rpc.is_some_and(|rpc| rpc.relay.has_mail() || rpc.eventual.has_questions())
         };
         self.sequencer.has_work() || self.recovered.get() || has_mail()
     }
@@ -263,14 +262,17 @@ impl Raft {
             self.sequencer.ask_digest(slice);
         }
         if self.digests.begin_comparing(now_ms) {
-            rt::spawn(cluster.relay.clone().compare_digests());
+            rt::spawn(cluster.rpc.clone().compare_digests());
         }
     }
 
     /// Starts a checkpoint when the log has grown past `log_bytes_max`. About ten times a second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::steady_ms();
-        if !self.joint.take_due(self.log.bytes(), log_bytes_max, now_ms) {
+        if !self
+            .state_machine
+            .take_due(self.log.bytes(), log_bytes_max, now_ms)
+        {
             return;
         }
         let group = self.group.clone();
@@ -299,7 +301,7 @@ impl Raft {
     }
 
     pub fn persistence(&self) -> PersistenceInfo {
-        let status = self.joint.status.borrow().clone();
+        let status = self.state_machine.status.borrow().clone();
         PersistenceInfo {
             loading: self.condition.is_loading(),
             entries_since_checkpoint: self
@@ -308,8 +310,8 @@ impl Raft {
                 .index
                 .saturating_sub(status.last_index),
             checkpoint_began_ms: status.began_ms,
-            rewriting: self.joint.saves.is_rewriting(),
-            checkpoint_scheduled: self.joint.saves.is_scheduled(),
+            rewriting: self.state_machine.saves.is_rewriting(),
+            checkpoint_scheduled: self.state_machine.saves.is_scheduled(),
             checkpoint_last_ms: status.last_ms,
             checkpoint_last_took_ms: status.last_took_ms,
             checkpoint_last_failed: status.last_failed,

@@ -4,24 +4,24 @@ use std::cell::RefCell;
 
 use crate::clock;
 use crate::config::Config;
-use crate::node::cluster::chronicle::{Chronicle, Look};
+use crate::node::cluster::event_log::{EventLog, Look};
 use crate::raft::Role;
 
 use super::Raft;
-use super::pulse::Pulse;
+use super::stall_detector::StallDetector;
 
 /// What was told, and is not to be told again.
 pub struct Reports {
-    chronicle: RefCell<Chronicle>,
-    pulse: RefCell<Pulse>,
+    event_log: RefCell<EventLog>,
+    stall_detector: RefCell<StallDetector>,
 }
 
 impl Reports {
     /// To be made on the Raft core.
     pub fn new(config: &Config) -> Reports {
         Reports {
-            chronicle: RefCell::new(Chronicle::new(config.cluster_election_max())),
-            pulse: RefCell::new(Pulse::new(config.cluster_election())),
+            event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
+            stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
         }
     }
 }
@@ -37,16 +37,16 @@ impl Raft {
         if state.role == Role::Down {
             return;
         }
-        let transport = &cluster.relay.transport;
+        let transport = &cluster.rpc.transport;
         let now_ms = clock::steady_ms();
         let look = Look {
             state: &state,
             is_connected: &|id| transport.is_connected(id),
             now_ms,
         };
-        let mut lines = self.reports.chronicle.borrow_mut().look(&look);
+        let mut lines = self.reports.event_log.borrow_mut().look(&look);
         if state.members.len() > 1 {
-            lines.extend(self.reports.pulse.borrow_mut().look(now_ms));
+            lines.extend(self.reports.stall_detector.borrow_mut().look(now_ms));
         }
         for line in lines {
             match line.is_warning {

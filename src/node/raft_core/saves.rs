@@ -99,8 +99,8 @@ impl Raft {
         asked: Save,
         said: impl FnOnce(Result<Option<&'static str>, String>) + 'static,
     ) {
-        let saves = &self.joint.saves;
-        let (status, begins) = match saves.begin(asked, self.joint.is_writing()) {
+        let saves = &self.state_machine.saves;
+        let (status, begins) = match saves.begin(asked, self.state_machine.is_writing()) {
             Ok(begun) => begun,
             Err(why) => return said(Err(why.to_string())),
         };
@@ -113,7 +113,7 @@ impl Raft {
         if !begins {
             return;
         }
-        if !self.joint.is_writing() {
+        if !self.state_machine.is_writing() {
             saves.running.set(Some(asked));
         }
         let is_awaited = said.is_some();
@@ -132,7 +132,7 @@ impl Raft {
 
     /// Takes a checkpoint that begins from now on, one for all who ask before it does.
     pub fn save_shared(&self, told: impl FnOnce(Result<(), String>) + 'static) {
-        let sharing = &self.joint.saves.sharing;
+        let sharing = &self.state_machine.saves.sharing;
         sharing.borrow_mut().push(Box::new(told));
         if sharing.borrow().len() > 1 {
             return;
@@ -151,14 +151,14 @@ impl Raft {
         begin: impl FnOnce(&Saves) -> T + 'static,
         end: impl FnOnce(T, Result<(), String>) + 'static,
     ) {
-        let (group, joint) = (self.group.clone(), self.joint.clone());
+        let (group, state_machine) = (self.group.clone(), self.state_machine.clone());
         rt::spawn(async move {
-            joint.own_end().await;
-            let saves = &joint.saves;
+            state_machine.own_end().await;
+            let saves = &state_machine.saves;
             let begun = begin(saves);
             saves.running.set(Some(asked));
             let result = group.checkpoint().await;
-            if !joint.is_writing() {
+            if !state_machine.is_writing() {
                 // It may not even have begun.
                 saves.ended();
             }

@@ -15,35 +15,35 @@ use crate::checkpoint::Store;
 use crate::config::{Config, LogBackend};
 use crate::discovery::Finder;
 use crate::error::Fatal;
+use crate::eventual::sync::Exchange;
+use crate::layout::Layout;
 use crate::limits::WITNESS_SEGMENT_BYTES;
 use crate::log::meta::Meta;
 use crate::log::{self, Log};
-use crate::node::cluster::abroad::Abroad;
+use crate::node::cluster::acks::Copies;
+use crate::node::cluster::bootstrap::Promise;
 use crate::node::cluster::cluster_id::ClusterId;
-use crate::node::cluster::copies::Copies;
 use crate::node::cluster::digests::Digests;
-use crate::node::cluster::founding::Promise;
 use crate::node::cluster::membership::{self, Beginning, Cluster};
-use crate::node::cluster::relay::Relay;
+use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::touches::Touches;
-use crate::node::eventual::Exchange;
-use crate::node::layout::Layout;
 use crate::node::order::sequencer::Sequencer;
+use crate::pubsub::Relay;
 use crate::raft::{
     Admission, Architecture, Group, GroupOptions, Member, PeerCertificates, Transport,
     TransportOptions, VoteStore,
 };
 use crate::rt::{self, Parker};
 
-use super::Raft;
 use super::catalog::CatalogKeeper;
-use super::joint::Joint;
+use super::degraded::Condition;
 use super::leaving::Leaving;
 use super::memory::MemoryKeeper;
 use super::migration::migrate;
 use super::reports::Reports;
+use super::state_machine::StateMachine;
 use super::timed_log::{Clockwork, TimedLog};
-use super::trouble::{self, Condition};
+use super::{Raft, degraded};
 
 /// Seed of the tables' order. One for all nodes, so that a cursor of SCAN, and a slice whose digest
 /// is taken, mean the same on each.
@@ -194,27 +194,27 @@ pub async fn start_raft_on(
     let sequencer = Rc::new(Sequencer::new(own.id, parker.clone()));
     let clockwork = Rc::new(Clockwork::default());
     let (log, clocks) = (timed(log, clockwork.clone()), clockwork.clone());
-    let joint = Joint::new(sequencer.clone(), store, layout.shards, SEED, clocks);
-    let joint = Rc::new(joint.for_member(&log, own.is_witness));
+    let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
+    let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
     let options = GroupOptions {
         may_vote: !is_behind,
         ..group_options(config, &own, is_new && beginning == Beginning::Alone)
     };
     let transport = listen(config, own.id, address.is_some(), is_shared(layout)).await?;
     let (entries, way, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
-    let group = Group::start(options, entries, votes, joint.clone(), way).await?;
+    let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
     let cluster_id = Rc::new(ClusterId::of(meta.clone(), &group).await?);
     let copies = Rc::new(Copies::new(group.clone(), log.clone(), transport.clone()));
     let finder = finder(config, address.as_ref())?;
     let promise = Promise::of(meta.clone())?;
     let digests = Rc::new(Digests::new(layout.shards));
     let cluster = transport.zip(address).map(|(transport, address)| {
-        let (abroad, eventual) = between_nodes(&group, &transport, &parker);
-        let relay = Rc::new(Relay {
+        let (relay, eventual) = between_nodes(&group, &transport, &parker);
+        let rpc = Rc::new(Rpc {
             sequencer: sequencer.clone(),
             group: group.clone(),
             transport,
-            abroad,
+            relay,
             eventual,
             touches: Touches::default(),
             digests: digests.clone(),
@@ -222,7 +222,7 @@ pub async fn start_raft_on(
             reads_by_lease: Cell::new(false),
         });
         let cluster = Rc::new(Cluster {
-            relay,
+            rpc,
             own,
             address,
             is_new,
@@ -241,7 +241,7 @@ pub async fn start_raft_on(
         recovered: recovery(&group, &parker),
         group,
         log,
-        joint,
+        state_machine,
         cluster,
         cluster_id,
         digests,
@@ -273,11 +273,11 @@ fn between_nodes(
     group: &Group,
     transport: &Transport,
     parker: &Parker,
-) -> (Rc<Abroad>, Rc<Exchange>) {
+) -> (Rc<Relay>, Rc<Exchange>) {
     let parts = || (group.clone(), transport.clone(), parker.clone());
     let ((group, way, waker), others) = (parts(), parts());
     let exchange = Exchange::new(others.0, others.1, others.2);
-    (Rc::new(Abroad::new(group, way, waker)), Rc::new(exchange))
+    (Rc::new(Relay::new(group, way, waker)), Rc::new(exchange))
 }
 
 /// What looks for other nodes, where the settings say how.
@@ -378,7 +378,7 @@ fn recovery(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
     let (waiting, flag, waker) = (group.clone(), recovered.clone(), parker.clone());
     rt::spawn(async move {
         let replayed = pin!(waiting.wait_leader_and_recovered());
-        match select(replayed, pin!(trouble::tell_replay(&waiting))).await {
+        match select(replayed, pin!(degraded::tell_replay(&waiting))).await {
             Either::Left((Ok(()), _)) => flag.set(true),
             Either::Left((Err(why), _)) => tracing::error!("the group did not come up: {why}"),
             Either::Right(((), _)) => {}
@@ -395,7 +395,7 @@ pub async fn stop_raft(
 ) -> Result<(), Fatal> {
     group.stop().await;
     if let Some(cluster) = cluster {
-        cluster.relay.transport.stop().await;
+        cluster.rpc.transport.stop().await;
     }
     log.close()
         .await
@@ -407,9 +407,9 @@ const LET_GO_WITHIN: Duration = Duration::from_secs(2);
 
 /// Waits until no task holds the store of checkpoints: its directory is free then for the next node
 /// of this process. An executor that ends does not drop the tasks that sleep on it.
-pub async fn let_go(joint: Weak<Joint>) {
+pub async fn let_go(state_machine: Weak<StateMachine>) {
     let begun = Instant::now();
-    while joint.strong_count() > 0 {
+    while state_machine.strong_count() > 0 {
         if begun.elapsed() > LET_GO_WITHIN {
             tracing::warn!("the node has stopped and something still holds its checkpoints");
             return;

@@ -22,8 +22,8 @@ impl Raft {
 
     /// How long heartbeats to each node took, there and back.
     pub fn round_trips(&self) -> Vec<(u64, Histogram)> {
-        let relay = self.cluster.as_ref().map(|cluster| &cluster.relay);
-        relay.map_or(Vec::new(), |relay| relay.transport.round_trips())
+        let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
+        rpc.map_or(Vec::new(), |rpc| rpc.transport.round_trips())
     }
 
     /// The cluster's id, unless another one was asked for.
@@ -36,7 +36,7 @@ impl Raft {
     pub fn cluster_view(&self) -> ClusterView {
         let state = self.group.state();
         let leads = state.role == Role::Leader;
-        let relay = self.cluster.as_ref().map(|cluster| &cluster.relay);
+        let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
         let members = state.members.iter().map(|member| {
             // Followers hear of their leader only.
             let is_heard_of = leads || state.leader == Some(member.member.id);
@@ -47,7 +47,7 @@ impl Raft {
                 voter: member.is_voter,
                 is_witness: member.member.is_witness,
                 reachable: !is_heard_of
-                    || relay.map_or(member.is_reachable, |relay| relay.reaches(member)),
+                    || rpc.map_or(member.is_reachable, |rpc| rpc.reaches(member)),
                 last_contact_ms: member.last_contact_ms,
                 matched_index: member.matched_index,
             }
@@ -55,8 +55,8 @@ impl Raft {
         let mut members: Vec<MemberView> = members.collect();
         members.sort_by_key(|member| member.id);
         let last_leader = self.last_leader.borrow().as_ref().map(|leader| leader.id);
-        let connections = relay.map(|relay| relay.transport.connections());
-        let transport = relay.map(|relay| relay.transport.counters());
+        let connections = rpc.map(|rpc| rpc.transport.connections());
+        let transport = rpc.map(|rpc| rpc.transport.counters());
         let transport = transport.unwrap_or_default();
         let relayed = self.sequencer.counts();
         ClusterView {
@@ -80,7 +80,7 @@ impl Raft {
                 applied: state.applied_index.unwrap_or(0),
                 purged: state.purged_index.unwrap_or(0),
                 checkpoint: self
-                    .joint
+                    .state_machine
                     .checkpoint()
                     .map_or(0, |meta| meta.position.index),
             },
@@ -91,7 +91,7 @@ impl Raft {
                 batches_forwarded: relayed.forwarded,
                 strangers_dropped: transport.strangers_dropped,
                 snapshots_sent: transport.checkpoints_sent,
-                snapshots_taken: self.joint.installed(),
+                snapshots_taken: self.state_machine.installed(),
             },
             digest: self.digests.view(),
             failure: state.failure,

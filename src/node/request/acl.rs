@@ -7,15 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::acl::{DEFAULT, Password, is_name, merged, without_clear_text};
+use crate::client::Client;
 use crate::command::{
     DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, mutation, reading, redacted, user_show,
     users_of_file,
 };
 use crate::config::replace_file;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Refused;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Reply, Span, parse_int};
 
 use super::dispatch::Flow;
@@ -130,7 +130,8 @@ impl Engine {
         self.out.note_refusal(&mut self.metrics, refused);
         self.metrics.error_replied("WRONGPASS");
         let seq = client.await_remote();
-        self.guesses.hold(request.id, seq, &client.session.address);
+        self.auth_throttle
+            .hold(request.id, seq, &client.session.address);
         Err(Flow::Continue)
     }
 

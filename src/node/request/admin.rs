@@ -1,11 +1,11 @@
 //! Commands about the node as a whole, and how one core asks the others for them.
 
 use crate::catalog::{Change, version_of_setting};
+use crate::client::Client;
 use crate::command::user_show::config_line;
 use crate::command::{CATALOG, command, configure, mutation};
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::node::order::submission::NOBODY;
 use crate::node::raft_core::Save;
 use crate::resp::{Args, Error, Reply, Span};

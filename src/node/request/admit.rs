@@ -12,10 +12,10 @@
 //! - A follower that does not forward names the leader; so does a witness, for all that needs data.
 
 use crate::catalog::{Phase, version};
+use crate::client::Client;
 use crate::command::{FOLLOW, Flags, Group, Keys, READ_ONLY, Route, Spec, may_write, mutation};
 use crate::error::Unavailable;
 use crate::limits::ARGS_MAX_VERSION_1;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::resp::{Args, Error};
 use crate::slot::slot_of;

@@ -6,14 +6,13 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use crate::client::{Client, Clients, Wait};
 use crate::command::{Route, Spec, mutation};
 use crate::config::Durability;
-use crate::node::blocking::Wait;
-use crate::node::client::{Client, Clients};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::core::outbox::Link;
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::resp::Args;
 use crate::shard::Ending;
 

@@ -5,11 +5,11 @@
 //! cover every subscription that was confirmed before it was sent.
 
 use crate::catalog::version;
+use crate::client::{Client, Clients, PendingCensus};
 use crate::command::{Group, Spec, by_id, census, mutation, queued_command};
-use crate::node::client::{Client, Clients, PendingCensus};
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
-use crate::node::pubsub::{Audience, Kind, Query, Which};
+use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::pubsub::{Audience, Kind, Query, Which};
 use crate::resp::Args;
 use crate::session::Transaction;
 
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     fn ask_for_census(&mut self, id: u64, query: Query) -> PendingCensus {
-        let cores: Vec<usize> = self.out.pubsub.ears().subscribed_cores().collect();
+        let cores: Vec<usize> = self.out.pubsub.filter().subscribed_cores().collect();
         let has_peers = self.stand.has_peers();
         if !has_peers && cores.iter().all(|core| *core == self.core) {
             let counts = Some(census::encode(self.out.pubsub.audience(&query).iter()));

@@ -1,9 +1,9 @@
 //! `CLIENT ..`: what a connection says and asks of itself and of others.
 
+use crate::client::Client;
 use crate::command::{read_consistency, read_durability};
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Filter, Purpose, Question};
+use crate::node::core::scatter_gather::{Filter, Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::session::ReplyMode;
 

@@ -1,10 +1,10 @@
 //! Commands on the cluster: what they ask of the Raft core, and of a shard's.
 
-use crate::node::client::Client;
+use crate::client::Client;
 use crate::node::cluster::reply::{ClusterQuery, id_of};
 use crate::node::cluster::view::Change;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Reply, parse_int};
 use crate::slot::{SLOTS, shard_of, slot_of};

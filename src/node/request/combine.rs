@@ -2,22 +2,21 @@
 
 use std::collections::HashSet;
 
+use crate::client::{Clients, FollowReport, replica_fields, replica_role, source_fields};
 use crate::clock;
 use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
 use crate::eventual::Held;
 use crate::metrics::{
     self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot,
 };
-use crate::node::client::Clients;
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Answer, Gather, Purpose};
-use crate::node::followed::{FollowReport, replica_fields, replica_role, source_fields};
-use crate::node::pubsub::{Audience, Listened};
-use crate::node::tracking::Tracked;
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose};
+use crate::pubsub::{Audience, Listened};
 use crate::resp::{Args, Error, Reply, Span, encode};
 use crate::rt;
+use crate::tracking::Tracked;
 
 use super::census;
 use super::eventual::joined;
@@ -55,8 +54,8 @@ impl Engine {
             return found(&gather, clients);
         }
         if let Purpose::PourOut = &gather.purpose
-            && let Some(Answer::Feed(feed)) =
-                gather.answers.pop_if(|one| matches!(one, Answer::Feed(_)))
+            && let Some(Answer::Pipe(feed)) =
+                gather.answers.pop_if(|one| matches!(one, Answer::Pipe(_)))
         {
             if let Some(client) = clients.client(gather.client) {
                 client.complete(gather.seq, false, &mut |_| {});

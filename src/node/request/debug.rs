@@ -3,12 +3,12 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
+use crate::client::Client;
 use crate::command::{DIGEST, LOOK, VALUE_DIGESTS, by_id};
 use crate::config::parse_memory;
 use crate::glob::Pattern;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 
 use super::dispatch::Flow;

@@ -1,8 +1,8 @@
 //! LATENCY, MEMORY and SLOWLOG: what is asked of the cores for them.
 
-use crate::node::client::Client;
+use crate::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::dispatch::Flow;

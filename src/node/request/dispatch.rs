@@ -1,12 +1,12 @@
 //! Where the paths of requests fork, by the table's `route`.
 
+use crate::client::Client;
 use crate::command::{
     Flags, Group, Keys, Reach, Route, Spec, is_following, is_of_no_database, mutation, resolve,
     runs_script,
 };
 use crate::config::Durability;
 use crate::keyspace::Hash64;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::resp::{Args, Error};
 use crate::slot::{shard_of, slot_of};
@@ -78,7 +78,7 @@ impl Engine {
         }
     }
 
-    /// Takes one request of a connection. `id` is what [`Clients`](crate::node::Clients) knows it by.
+    /// Takes one request of a connection. `id` is what [`Clients`](crate::client::Clients) knows it by.
     #[inline]
     pub fn dispatch(
         &mut self,

@@ -3,21 +3,21 @@
 //! What several cores have is asked of each, and the client gets one reply of the answers.
 
 use crate::catalog::Change;
+use crate::client::{Client, Clients};
 use crate::command::{
     CATALOG, Combine, Route, Spec, brings_new, by_id, combined, cursor_shard, mutation,
     refused_by_eventual, runs_script, user_or_nobody,
 };
 use crate::eventual::{Request, Stamp};
-use crate::node::client::{Client, Clients};
 use crate::node::core::engine::Engine;
 use crate::node::core::eventual::{Hearing, no_args};
-use crate::node::core::questions::{Answer, Gather, Purpose, Question, Shares};
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question, Shares};
 use crate::node::order::submission::NOBODY;
-use crate::node::standing::Authority;
-use crate::node::tracking::ClientAt;
+use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::shard::Caller;
 use crate::slot::{shard_of, slot_of};
+use crate::tracking::ClientAt;
 
 use super::dispatch::Flow;
 use super::permit::write_command;

@@ -5,8 +5,8 @@
 
 use std::sync::LazyLock;
 
+use crate::client::Client;
 use crate::command::{Spec, help, public};
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::resp::{Args, Error, Reply};
 
@@ -16,7 +16,7 @@ use super::{
     tracking, transaction,
 };
 
-/// A request with its command. `id` is what [`Clients`](crate::node::Clients) knows its connection by.
+/// A request with its command. `id` is what [`Clients`](crate::client::Clients) knows its connection by.
 #[derive(Clone, Copy)]
 pub struct Request<'r> {
     pub id: u64,

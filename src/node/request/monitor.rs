@@ -3,11 +3,11 @@
 //! Every core knows of it before it is answered. Commands of administrators are not shown, as in Redis;
 //! what is queued in a transaction is when it is carried out.
 
+use crate::client::{Client, Clients};
 use crate::clock;
 use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
-use crate::node::client::{Client, Clients};
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Gather, Purpose, Question};
 use crate::resp::{Args, Error};
 use crate::session::{Role, Transaction};
 

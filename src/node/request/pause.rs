@@ -4,12 +4,12 @@
 //!   then is carried out, also where it is still on its way to the log.
 //! - What is held back meanwhile: `admit`.
 
+use crate::client::Client;
 use crate::clock;
 use crate::command::timeout_ms;
-use crate::node::client::Client;
 use crate::node::core::barrier::Pause;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::Error;
 
 use super::dispatch::Flow;

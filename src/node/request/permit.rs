@@ -2,16 +2,16 @@
 //! asked.
 
 use crate::catalog::Catalog;
+use crate::client::Client;
 use crate::clock;
 use crate::command::mutation::Trailer;
 use crate::command::{
-    Flags, Group, REFUSED, Route, Spec, by_id, mutation, own, permits, queued_command,
+    Flags, Group, REFUSED, Route, Spec, by_id, custom, mutation, permits, queued_command,
 };
 use crate::limits::BATCH_PATIENCE_MS;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Refused;
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error};
 use crate::session::Transaction;
 
@@ -155,7 +155,7 @@ pub(super) fn write_command(
     args: Args<'_>,
 ) {
     let begin = out.len();
-    own::write(out, command, slot, db, args);
+    custom::write(out, command, slot, db, args);
     if !client.session.login.is_free() {
         bind(client, command, begin, out);
     }

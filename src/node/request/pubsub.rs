@@ -6,14 +6,14 @@
 //!   message from a reply.
 //! - What is published tells of what its connection has written before: it waits for that.
 
+use crate::client::Client;
 use crate::clock;
 use crate::command::{Route, Spec};
 use crate::glob::Pattern;
 use crate::limits::SUBSCRIBE_REPLAY_WAIT_MS;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
-use crate::node::pubsub::{Asker, Kind, Query, Reach, Which};
+use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::pubsub::{Asker, Kind, Query, Reach, Which};
 use crate::resp::{Args, Error, Protocol, Reply};
 use crate::session::{Listening, Role};
 

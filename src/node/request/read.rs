@@ -1,14 +1,14 @@
 //! Reads: on this core at once, on another by one message a turn, or at a position of the log.
 
+use crate::client::Client;
 use crate::clock;
-use crate::command::{Absent, Group, Spec, mutation, run_read};
+use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
 use crate::config::Consistency;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::standing::Authority;
-use crate::node::tracking::ClientAt;
+use crate::node::raft_status::Authority;
 use crate::resp::{Args, Protocol, Reply};
 use crate::shard::Caller;
+use crate::tracking::ClientAt;
 
 use super::dispatch::{Flow, Target};
 use super::permit::write_command;
@@ -59,8 +59,8 @@ impl Engine {
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = own.context(db as usize, self.now_ms, protocol == Protocol::Resp3);
         let timing = self.metrics.time(self.out.is_short(spec, args));
-        let asks_for_misses = self.out.notices.asks_for_misses();
-        let absent = asks_for_misses.then(|| Absent::before(spec, &context, args));
+        let asks_for_misses = self.out.notifications.asks_for_misses();
+        let absent = asks_for_misses.then(|| KeyMisses::before(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
         // To write a long reply is part of the command's time.
@@ -69,7 +69,7 @@ impl Engine {
         if let Some(absent) = absent {
             let missed = absent.missed(&context);
             self.out
-                .notices
+                .notifications
                 .tell_missed(db, &missed, &mut self.out.pubsub);
         }
         if client.session.tracking.remembers() {

@@ -1,12 +1,11 @@
 //! `SYNC`, `PSYNC` and `REPLCONF`: all that the node holds, for who asks once (`redis-cli --rdb`, `quorate export`),
 //! and for replicas of Redis or Valkey, which are sent every change behind that.
 
+use crate::client::Client;
 use crate::metrics::Fields;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
-use crate::node::feed::Feed;
-use crate::node::replicas::{Asked, Replica, ReplicaView};
+use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::psync::{Asked, Pipe, Replica, ReplicaView};
 use crate::rdb::Receiver;
 use crate::resp::{Error, Reply, parse_int};
 use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, ReplyMode, Role};
@@ -143,7 +142,7 @@ impl Engine {
 }
 
 /// The connection is a replica's from now on: it is sent what is there, where `feed` has that, and then every change.
-pub(super) fn begin_to_follow(client: &mut Client, seq: u32, replica: Replica, feed: Option<Feed>) {
+pub(super) fn begin_to_follow(client: &mut Client, seq: u32, replica: Replica, feed: Option<Pipe>) {
     let head = match &feed {
         Some(_) => String::new(),
         None => format!("+CONTINUE {}\r\n", replica.stream_id()),

@@ -3,14 +3,14 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::client::Clients;
 use crate::config::Logging;
 use crate::error::Unavailable;
 use crate::keyspace::Database;
 use crate::limits::DATABASES;
 use crate::metrics::{KeyspaceInfo, PersistenceInfo};
-use crate::node::client::Clients;
 use crate::node::core::engine::{DefaultLevels, Engine};
-use crate::node::core::questions::{Answer, Filter, Question, Report, SlotScan};
+use crate::node::core::scatter_gather::{Answer, Filter, Question, Report, SlotScan};
 use crate::resp::Error;
 use crate::session::{Role, Session};
 use crate::shard::Ending;
@@ -234,13 +234,16 @@ impl Engine {
         if let Some(cluster) = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref())
             && self.eventual.is_on()
         {
-            report.eventual_fields = cluster.relay.eventual.view();
+            report.eventual_fields = cluster.rpc.eventual.view();
         }
         report.listening = self.out.pubsub.listened();
         report.tracked = self.out.tracking.tracked();
         if let Some(raft) = &self.raft {
             let written_index = raft.sequencer.written_index();
-            report.replicas = raft.joint.replicas.views(written_index, self.now_ms);
+            report.replicas = raft
+                .state_machine
+                .replicas
+                .views(written_index, self.now_ms);
         }
         report.trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
         report.raft = self.raft.as_ref().map(|raft| {

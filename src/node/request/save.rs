@@ -2,10 +2,10 @@
 //!
 //! A checkpoint is what Redis' snapshot and its rewritten log are together.
 
-use crate::node::client::{Client, Clients};
+use crate::client::{Client, Clients};
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
-use crate::node::core::questions::{Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Protocol, Reply, encode};
 

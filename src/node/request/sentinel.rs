@@ -1,9 +1,9 @@
 //! `SENTINEL ..`: what clients ask to find the leader. What is answered: `cluster/sentinel.rs`.
 
-use crate::node::client::Client;
+use crate::client::Client;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Purpose, Question};
+use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Error, Reply};
 
 use super::dispatch::Flow;

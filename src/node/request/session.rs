@@ -1,11 +1,11 @@
 //! Commands that a connection answers from its session.
 
+use crate::client::Client;
 use crate::command::{resolve, split_with};
 use crate::compat::REDIS_VERSION;
 use crate::config::Consistency;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::session::Role;
 

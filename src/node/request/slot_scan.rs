@@ -5,7 +5,7 @@
 
 use crate::limits::SLOT_SCAN_KEYS;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::Answer;
+use crate::node::core::scatter_gather::Answer;
 use crate::slot::slot_of;
 
 impl Engine {

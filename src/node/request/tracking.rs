@@ -1,10 +1,10 @@
 //! `CLIENT TRACKING` and its like: what a connection wants to be told of. What it is told then, and when, is
 //! `node/tracking`.
 
+use crate::client::{Client, Clients};
 use crate::command::Spec;
-use crate::node::client::{Client, Clients};
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::session::{Redirect, Sought, Tracking, TrackingMode};
 

@@ -14,12 +14,12 @@
 //!
 //! Not done here: `WITH` in a transaction, which has one level as a whole.
 
+use crate::client::Client;
 use crate::command::{
     EXEC, Flags, Route, Spec, VERSION, by_id, is_following, mutation, queued_command,
     refused_by_eventual, write_watched,
 };
 use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
 use crate::resp::{Args, Error, Reply, Span, reply_bytes, reply_line};
 use crate::session::{Progress, Transaction, Watched};

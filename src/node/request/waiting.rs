@@ -4,13 +4,13 @@
 //! Only the connection waits, on its core for nothing but an answer. The Raft core is asked again and
 //! again until the timeout, so that it waits for no connection that is gone.
 
+use crate::client::{Client, Clients};
 use crate::clock;
 use crate::command::timeout_ms;
 use crate::limits::WAIT_ROUND_MS;
-use crate::node::client::{Client, Clients};
-use crate::node::cluster::copies::Awaited;
+use crate::node::cluster::acks::Awaited;
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
 use crate::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::shard::{DEMOTED, Ending};
 

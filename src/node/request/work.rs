@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::core::engine::Engine;
-use crate::node::core::questions::{Answer, Question};
-use crate::node::feed::{Feed, Feeder};
-use crate::node::pubsub::Audience;
-use crate::node::raft_core::{Destination, Raft, Snapshot, check_complete};
-use crate::node::replicas::{Asked, Replica};
+use crate::node::core::scatter_gather::{Answer, Question};
+use crate::node::raft_core::Raft;
+use crate::psync::{Asked, Destination, Pipe, PipeWriter, Replica, Snapshot, check_complete};
+use crate::pubsub::Audience;
 use crate::rdb::Receiver;
 use crate::resp::Error;
 use crate::rt;
@@ -17,7 +16,7 @@ use crate::rt;
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
 /// Sends a newline now and then, from now until the snapshot begins.
-fn keep_alive(feeder: &Arc<Feeder>) {
+fn keep_alive(feeder: &Arc<PipeWriter>) {
     feeder.keep_alive();
     let feeder = Arc::downgrade(feeder);
     rt::spawn(async move {
@@ -32,15 +31,15 @@ fn keep_alive(feeder: &Arc<Feeder>) {
 
 impl Engine {
     /// Raft core: writes a checkpoint, and gives it as an RDB file for a scheduled backup.
-    pub fn back_up(&self, give: impl FnOnce(Result<Feed, String>) + 'static) {
+    pub fn back_up(&self, give: impl FnOnce(Result<Pipe, String>) + 'static) {
         let raft = match self.snapshot_source() {
             Ok(raft) => raft,
             Err(why) => return give(Err(why)),
         };
         let snapshot = self.snapshot_for(Destination::Backup, Receiver::Lossless);
-        let store = raft.joint.store.clone();
+        let store = raft.state_machine.store.clone();
         raft.save_shared(move |saved| {
-            let (feed, feeder) = Feed::new();
+            let (feed, feeder) = Pipe::new();
             let begun = saved.and_then(|()| snapshot.spawn(&store, feeder.into()));
             give(begun.map(|()| feed));
         });
@@ -65,9 +64,9 @@ impl Engine {
 
     /// Raft core: writes a checkpoint and sends it to a connection. A failure before the file begins is an error reply
     /// with `code`.
-    fn send_snapshot(&self, raft: &Raft, snapshot: Snapshot, code: &'static str) -> Feed {
-        let (feed, feeder) = Feed::new();
-        let (feeder, store) = (Arc::new(feeder), raft.joint.store.clone());
+    fn send_snapshot(&self, raft: &Raft, snapshot: Snapshot, code: &'static str) -> Pipe {
+        let (feed, feeder) = Pipe::new();
+        let (feeder, store) = (Arc::new(feeder), raft.state_machine.store.clone());
         keep_alive(&feeder);
         raft.save_shared(move |saved| {
             if let Err(why) = saved.and_then(|()| snapshot.spawn(&store, feeder.clone())) {
@@ -79,9 +78,9 @@ impl Engine {
 
     /// Raft core: lets a replica of Redis follow. Where it cannot go on where it was, what is there comes first, as an
     /// RDB file with `mark` behind it.
-    fn let_follow(&self, raft: &Raft, asked: Asked, mark: Vec<u8>) -> (Replica, Option<Feed>) {
+    fn let_follow(&self, raft: &Raft, asked: Asked, mark: Vec<u8>) -> (Replica, Option<Pipe>) {
         let (knows_offsets, receiver) = (asked.knows_offsets, asked.receiver);
-        let (replica, goes_on) = raft.joint.replicas.attach(asked, self.now_ms);
+        let (replica, goes_on) = raft.state_machine.replicas.attach(asked, self.now_ms);
         // From here on every shard writes down what it changes, and the checkpoint begins later.
         self.out.followed.set(true);
         if goes_on {
@@ -98,7 +97,7 @@ impl Engine {
     }
 
     /// Works for a question of core `from`; the answer goes the way of
-    /// [`Worked`](crate::node::core::questions::Worked).
+    /// [`Worked`](crate::node::core::scatter_gather::Worked).
     pub(super) fn work_for(&self, from: usize, number: u64, question: Question) {
         let Some(raft) = &self.raft else {
             return;
@@ -124,7 +123,7 @@ impl Engine {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     if let Some(cluster) = cluster {
-                        cluster.relay.complete(&mut view).await;
+                        cluster.rpc.complete(&mut view).await;
                     }
                     answer(Answer::Cluster(view));
                 });
@@ -145,10 +144,10 @@ impl Engine {
                 });
             }
             Question::PeersAudience(query) => {
-                let abroad = raft.abroad().cloned();
+                let relay = raft.relay().cloned();
                 rt::spawn(async move {
-                    answer(Answer::Audience(match abroad {
-                        Some(abroad) => abroad.audience(query).await,
+                    answer(Answer::Audience(match relay {
+                        Some(relay) => relay.audience(query).await,
                         None => Audience::default(),
                     }));
                 });
@@ -156,7 +155,7 @@ impl Engine {
             Question::PourOut(mark, receiver) => answer(match self.snapshot_source() {
                 Ok(raft) => {
                     let snapshot = self.snapshot_for(Destination::Client { mark }, receiver);
-                    Answer::Feed(self.send_snapshot(raft, snapshot, "ERR"))
+                    Answer::Pipe(self.send_snapshot(raft, snapshot, "ERR"))
                 }
                 Err(why) => Answer::Done(Err(why)),
             }),

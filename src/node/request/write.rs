@@ -1,11 +1,11 @@
 //! Writes: into the turn's batch.
 
+use crate::client::Client;
 use crate::command::{Group, Spec, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
-use crate::node::client::Client;
 use crate::node::core::engine::Engine;
-use crate::node::standing::Authority;
+use crate::node::raft_status::Authority;
 use crate::resp::Args;
 use crate::shard::Caller;
 

@@ -17,12 +17,13 @@ use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, ReadPolicy};
 
-use super::Group;
 use crate::clock::usual;
 use crate::limits::{READ_ROUND_MS, READ_ROUND_REST_MS, READ_ROUND_TRIPS};
 use crate::raft::peers::{Addresses, Peer, Peers};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::Vote;
+
+use super::Group;
 
 /// Whom a node has voted for last, or obeys: on its disk, and no later vote was told to anybody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,12 +180,12 @@ impl Group {
             return None;
         }
         let said = said.filter(|id| *id != server.id && voters.contains(id));
-        let answered = &self.conduct.answered;
+        let answered = &self.vote_state.answered;
         let others = voters
             .iter()
             .copied()
             .filter(|id| *id != server.id && Some(*id) != said)
-            .filter(|id| self.conduct.is_recent(answered.at(*id)));
+            .filter(|id| self.vote_state.is_recent(answered.at(*id)));
         let missing = (voters.len() / 2).saturating_sub(said.iter().count());
         Some((others.collect(), missing))
     }

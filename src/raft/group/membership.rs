@@ -14,12 +14,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::{AsyncRuntime, ChangeMembers};
 
-use super::conduct::Changing;
-use super::{Group, Member};
 use crate::error::Unavailable;
 use crate::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, Types};
+
+use super::vote_state::Changing;
+use super::{Group, Member};
 
 /// Why a change of membership was not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -205,7 +206,7 @@ impl Group {
     pub(super) async fn begin_change(&self) -> Result<Changing, ChangeError> {
         self.refuse_elsewhere()?;
         let busy = Unavailable::Busy("another change of membership is under way");
-        let changing = self.conduct.begin_change().ok_or(busy)?;
+        let changing = self.vote_state.begin_change().ok_or(busy)?;
         if self.members_now().get_joint_config().len() > 1 {
             self.complete_joint().await?;
         }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, ServerState};
 
-use super::{Group, Member};
 use crate::error::Unavailable;
 use crate::log::Position;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::LogId;
+
+use super::{Group, Member};
 
 /// Who leads as far as a member knows. Cheap to take and to compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,11 +69,11 @@ impl Group {
             _ if self.leader_hint().is_some() => true,
             ServerState::Leader => {
                 let acked = metrics.last_quorum_acked.map(|at| at.real);
-                self.is_sole_voter() || self.conduct.is_recent(acked)
+                self.is_sole_voter() || self.vote_state.is_recent(acked)
             }
-            ServerState::Follower | ServerState::Learner => {
-                self.conduct.is_recent(self.conduct.leader_heard.get())
-            }
+            ServerState::Follower | ServerState::Learner => self
+                .vote_state
+                .is_recent(self.vote_state.leader_heard.get()),
             ServerState::Candidate | ServerState::Shutdown => false,
         }
     }
@@ -84,8 +85,8 @@ impl Group {
         if self.is_leader() {
             return Some(0);
         }
-        let hinted = self.conduct.leader_hint.get().map(|(_, heard)| heard);
-        let heard = self.conduct.leader_heard.get().max(hinted)?;
+        let hinted = self.vote_state.leader_hint.get().map(|(_, heard)| heard);
+        let heard = self.vote_state.leader_heard.get().max(hinted)?;
         Some(heard.elapsed().as_millis() as u64)
     }
 
@@ -96,8 +97,8 @@ impl Group {
     /// never had them it could elect one that lacks them too. It follows and acknowledges as usual.
     /// Being the only voter is the exception: there is nobody to catch up with.
     pub fn may_vote(&self, may: bool) {
-        self.conduct.may_vote.set(may);
-        self.conduct.vote_floor.set(None);
+        self.vote_state.may_vote.set(may);
+        self.vote_state.vote_floor.set(None);
         self.stand_as_allowed();
     }
 
@@ -109,18 +110,18 @@ impl Group {
     /// Without this, a group in which no quorum of others is left (all lost power, or one of two
     /// did) would wait for ever for a leader to catch up with.
     pub fn may_vote_for(&self, end: Option<Position>) {
-        if self.conduct.may_vote.get() {
+        if self.vote_state.may_vote.get() {
             return;
         }
         let Some(end) = end.map(LogId::from) else {
             return self.may_vote(true);
         };
-        self.conduct.vote_floor.set(Some(end));
+        self.vote_state.vote_floor.set(Some(end));
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut data = group.raft.data_metrics();
             // Another word on who votes ends this one.
-            while group.conduct.vote_floor.get() == Some(end) {
+            while group.vote_state.vote_floor.get() == Some(end) {
                 if data.borrow_watched().last_log >= Some(end) {
                     return group.may_vote(true);
                 }
@@ -141,16 +142,16 @@ impl Group {
     /// Whether this node votes as others do, and would take the lead. See
     /// [`may_vote`](Group::may_vote); for a moment after a restart it does not either.
     pub fn may_answer_votes(&self) -> bool {
-        self.conduct.votes()
+        self.vote_state.votes()
     }
 
     /// Lets openraft stand for election, or keeps it from that.
     pub(super) fn stand_as_allowed(&self) {
-        let would = self.conduct.votes() && !self.conduct.is_leaving.get();
+        let would = self.vote_state.votes() && !self.vote_state.is_leaving.get();
         let stands = would || self.is_sole_voter();
         self.raft
             .runtime_config()
-            .elect(stands && !self.conduct.is_witness);
+            .elect(stands && !self.vote_state.is_witness);
     }
 
     /// Whether no other vote than this node's counts.
@@ -166,6 +167,6 @@ impl Group {
 
     /// How long a leader may count on a quorum that answered.
     pub(super) fn lease(&self) -> Duration {
-        self.conduct.lease
+        self.vote_state.lease
     }
 }

@@ -20,11 +20,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::metrics::RaftMetrics;
 
-use super::{Allegiance, Group};
 use crate::error::Unavailable;
 use crate::raft::peers::Mark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Types};
+
+use super::{Allegiance, Group};
 
 impl Group {
     /// The index that has to be applied where a linearizable read is served, on this node or on
@@ -107,8 +108,8 @@ impl Group {
 
     /// Whether a quorum has promised, to this node, to grant nobody else a vote yet.
     fn holds_lease(&self) -> bool {
-        let answered = &self.conduct.answered;
-        self.is_quorum(|voter| self.conduct.is_promised(answered.at(voter)))
+        let answered = &self.vote_state.answered;
+        self.is_quorum(|voter| self.vote_state.is_promised(answered.at(voter)))
     }
 
     /// A round to a quorum, held to this node's own account of what was answered: openraft begins
@@ -122,7 +123,7 @@ impl Group {
         if let Some(index) = self.quick_round(said).await {
             return Ok(index);
         }
-        let mark = self.conduct.answered.mark();
+        let mark = self.vote_state.answered.mark();
         let deadline = Instant::now() + self.lease();
         let index = self.linearize(ReadPolicy::ReadIndex).await?;
         if !self.is_confirmed(mark) {
@@ -133,7 +134,7 @@ impl Group {
     }
 
     async fn confirmed(&self, mark: Mark) -> Result<(), Unavailable> {
-        let mut news = self.conduct.answered.news();
+        let mut news = self.vote_state.answered.news();
         let mut server = self.raft.server_metrics();
         while !self.is_confirmed(mark) {
             if !self.is_leader() {
@@ -153,7 +154,7 @@ impl Group {
         if crate::rt::sim::has(crate::rt::sim::Bug::BelieveOldAnswers) {
             return true;
         }
-        let answered = &self.conduct.answered;
+        let answered = &self.vote_state.answered;
         self.is_quorum(|voter| answered.is_behind(voter, mark))
     }
 
@@ -169,7 +170,7 @@ impl Group {
     }
 
     pub(super) fn has_asked_for_a_successor(&self) -> bool {
-        self.conduct.gave_up_lease_in.get() == self.standing().term
+        self.vote_state.gave_up_lease_in.get() == self.standing().term
     }
 
     pub(super) async fn linearize(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {

@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 
 use openraft::metrics::RaftMetrics;
 
-use super::Group;
 use crate::limits::{CHECKPOINT_KNOWN_MS_MAX, FOLLOWER_HEARD_LEASES, LAGGING_CHECKPOINTS_MAX};
 use crate::raft::types::Types;
 use crate::rt;
+
+use super::Group;
 
 /// What follows from the last checkpoints.
 #[derive(Default)]
@@ -69,7 +70,7 @@ impl Group {
     /// Forgets the log up to `index`, where a checkpoint ends, as far as nobody lacks it: that
     /// is done after this resolves.
     pub(super) async fn forget_log(&self, index: u64) {
-        let completed = self.conduct.retention.complete(index);
+        let completed = self.vote_state.retention.complete(index);
         // Nothing goes that is not in a checkpoint of which openraft knows.
         let known = |now: &RaftMetrics<Types>| {
             let end = now.snapshot.as_ref().map(|end| end.index);
@@ -85,7 +86,7 @@ impl Group {
     /// away, until another checkpoint is complete.
     async fn forget_before(&self, checkpoint: Completed) {
         let Completed { index, floor, .. } = checkpoint;
-        let is_newest = || self.conduct.retention.is_newest(checkpoint);
+        let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut gone = 0;
         while is_newest() && !self.stopping.get() {
             let upto = index.min(self.needed_behind()).max(floor);

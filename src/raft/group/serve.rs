@@ -9,8 +9,9 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use super::Group;
 use crate::raft::types::{LogId, Types, Vote};
+
+use super::Group;
 
 impl Group {
     /// Entries, or a heartbeat, of a leader.
@@ -64,7 +65,7 @@ impl Group {
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
-        self.refuse_votes(self.conduct.votes_for(request.last_log_id))?;
+        self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
         let answer = self.raft.vote(request).await.map_err(unanswered)?;
@@ -83,7 +84,7 @@ impl Group {
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
-        self.refuse_votes(self.conduct.votes_for(request.last_log_id))?;
+        self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
         self.raft.pre_vote(request).await.map_err(unanswered)
@@ -115,7 +116,7 @@ impl Group {
     /// A leader was obeyed, as by [`answer_append`](Group::answer_append): for who asks the core
     /// itself.
     pub(in crate::raft) fn hear_leader(&self) {
-        self.conduct.leader_heard.set(Some(Instant::now()));
+        self.vote_state.leader_heard.set(Some(Instant::now()));
     }
 }
 

@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use openraft::AsyncRuntime;
 
-use super::Group;
 use crate::limits::DISK_STALL_MS;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
+
+use super::Group;
 
 impl Group {
     /// Whether no pending write to the log or the vote store has completed for [`DISK_STALL_MS`].
@@ -45,9 +46,11 @@ impl Group {
 
     /// Records the sender of an append or heartbeat that the core cannot handle now.
     pub(super) fn note_leader_hint(&self, vote: Vote) {
-        let known = self.conduct.leader_hint.get().map(|(vote, _)| vote);
+        let known = self.vote_state.leader_hint.get().map(|(vote, _)| vote);
         if Some(vote) >= known && Some(vote) >= self.voters.saved_vote() {
-            self.conduct.leader_hint.set(Some((vote, Instant::now())));
+            self.vote_state
+                .leader_hint
+                .set(Some((vote, Instant::now())));
         }
     }
 
@@ -56,8 +59,8 @@ impl Group {
         if !self.is_core_stuck() {
             return None;
         }
-        let (vote, heard) = self.conduct.leader_hint.get()?;
-        self.conduct
+        let (vote, heard) = self.vote_state.leader_hint.get()?;
+        self.vote_state
             .is_recent(Some(heard))
             .then_some(vote.leader_id)
     }

@@ -9,9 +9,6 @@ use futures::channel::oneshot;
 use openraft::errors::Fatal as RaftFatal;
 use openraft::{AsyncRuntime, EntryPayload, Raft};
 
-use super::conduct::Conduct;
-use super::follows::Voters;
-use super::{Group, GroupOptions, Member};
 use crate::error::Fatal;
 use crate::log::{Log, Position};
 use crate::raft::applier::{Applier, VoteStore};
@@ -21,6 +18,10 @@ use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, Membership, Node};
+
+use super::follows::Voters;
+use super::vote_state::VoteState;
+use super::{Group, GroupOptions, Member};
 
 impl Group {
     /// Starts this member on the calling executor, in the calling task's queue. `peers` is its way
@@ -59,15 +60,15 @@ impl Group {
 
         let quiet = store.vote().is_some();
         let term = store.vote().map_or(0, |vote| vote.leader_id.term);
-        let conduct = Conduct::new(&options, quiet, term);
-        let config = options.config(conduct.votes() && !is_witness)?;
+        let vote_state = VoteState::new(&options, quiet, term);
+        let config = options.config(vote_state.votes() && !is_witness)?;
         let addresses = Addresses::default();
         let voters = Voters::new(peers.clone(), addresses.clone(), store.kept_vote());
         let network = Network {
             peers,
             addresses: addresses.clone(),
-            answered: conduct.answered.clone(),
-            attendance: conduct.attendance.clone(),
+            answered: vote_state.answered.clone(),
+            in_sync: vote_state.in_sync.clone(),
         };
         let (log, pending) = (Rc::downgrade(&log), store.pending());
         let raft = Raft::new(options.node_id, config, network, store, machine).await;
@@ -75,7 +76,7 @@ impl Group {
             RaftFatal::StorageError(error) => corrupt("the log", &error),
             other => Fatal::Setup(format!("raft does not start: {other}")),
         })?;
-        conduct.attendance.begin(raft.metrics(), log.clone());
+        vote_state.in_sync.begin(raft.metrics(), log.clone());
         let group = Group {
             raft,
             applier,
@@ -83,7 +84,7 @@ impl Group {
             log,
             pending,
             stopping: Rc::new(Cell::new(false)),
-            conduct,
+            vote_state,
             voters,
         };
         group.elect_if_alone().await;
@@ -101,16 +102,16 @@ impl Group {
             effective.voter_ids().eq([id])
         });
         if alone.await == Ok(true) {
-            self.conduct.quiet_until.set(None);
+            self.vote_state.quiet_until.set(None);
             // Failing means that the core stopped: the first proposal will say so.
             self.raft.trigger().elect(false).await.ok();
-        } else if let Some(until) = self.conduct.quiet_until.get() {
+        } else if let Some(until) = self.vote_state.quiet_until.get() {
             let group = self.clone();
             drop(Glommio::spawn(async move {
                 if group.rest_until(until).await.is_err() {
                     return;
                 }
-                group.conduct.quiet_until.set(None);
+                group.vote_state.quiet_until.set(None);
                 group.stand_as_allowed();
             }));
         }

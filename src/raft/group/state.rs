@@ -5,9 +5,10 @@ use std::fmt;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::raft::types::Node;
+
 use super::followers::{answered, matched};
 use super::{Group, Member};
-use crate::raft::types::Node;
 
 /// What a member does in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +93,7 @@ impl Group {
 
     /// Whether this member votes and keeps no data, see [`Member::is_witness`].
     pub fn is_witness(&self) -> bool {
-        self.conduct.is_witness
+        self.vote_state.is_witness
     }
 
     /// The other voters with their addresses, where this node is one. Copies them.
@@ -134,7 +135,7 @@ impl Group {
             node_id: metrics.id,
             role,
             term,
-            terms_begun: term.saturating_sub(self.conduct.term_at_start),
+            terms_begun: term.saturating_sub(self.vote_state.term_at_start),
             leader: hint.map(|hint| hint.node_id).or(metrics.current_leader),
             last_index: metrics.last_log_index,
             committed_index: metrics.local_committed.map(|id| id.index),

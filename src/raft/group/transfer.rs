@@ -12,14 +12,15 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::VoteRequest;
 
-use super::conduct::Changing;
-use super::followers::{answered, is_reachable, matched};
-use super::membership::{ChangeError, invalid};
-use super::{Group, Member};
 use crate::error::Unavailable;
 use crate::limits::LEAVE_MS_MAX;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LogId, Types, Vote};
+
+use super::followers::{answered, is_reachable, matched};
+use super::membership::{ChangeError, invalid};
+use super::vote_state::Changing;
+use super::{Group, Member};
 
 /// How many leases a new leader is waited for: where the successor dies meanwhile, the others elect somebody.
 const TAKEN_OVER_LEASES: u32 = 6;
@@ -55,9 +56,9 @@ impl Group {
         _changing: &Changing,
     ) -> Result<Member, ChangeError> {
         let to = self.successor(to).await?;
-        self.conduct.handing_over.set(true);
+        self.vote_state.handing_over.set(true);
         let handed = self.hand_over_to(to).await;
-        self.conduct.handing_over.set(false);
+        self.vote_state.handing_over.set(false);
         handed
     }
 
@@ -67,12 +68,12 @@ impl Group {
             let has = matched(now, to).map(|at| at.index);
             (has >= now.last_log_index || !now.state.is_leader()).then_some(())
         };
-        let deadline = Instant::now() + self.conduct.handover;
+        let deadline = Instant::now() + self.vote_state.handover;
         if self.watch_until(deadline, complete).await?.is_none() {
             let why = format!("node {to} does not keep up with the log");
             return Err(ChangeError::Late(why));
         }
-        self.conduct.gave_up_lease_in.set(self.standing().term);
+        self.vote_state.gave_up_lease_in.set(self.standing().term);
         let triggered = self.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.explain(&fatal))?;
         let me = *self.raft.node_id();
@@ -93,11 +94,11 @@ impl Group {
     /// is lost and the third voter is a witness, nobody else stands either. So it steps down, by a vote in the
     /// next term for node 0, which no node is and every candidate outranks.
     pub(super) fn step_down_after_failed_transfer(&self) {
-        let has_failed = self.has_asked_for_a_successor() && !self.conduct.handing_over.get();
+        let has_failed = self.has_asked_for_a_successor() && !self.vote_state.handing_over.get();
         if !has_failed || !self.is_leader() || self.pending.is_blocked() {
             return;
         }
-        let vote = Vote::new(self.conduct.gave_up_lease_in.get() + 1, 0);
+        let vote = Vote::new(self.vote_state.gave_up_lease_in.get() + 1, 0);
         let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
         let raft = self.raft.clone();
         // Rejected while a lease holds. The next call tries again.
@@ -158,23 +159,23 @@ impl Group {
 
     /// Whether this node takes over, where its leader leaves the lead to it.
     pub(in crate::raft) fn would_lead(&self) -> bool {
-        let declines = self.conduct.is_leaving.get()
-            || self.conduct.declines_lead.get()
-            || self.conduct.is_witness;
+        let declines = self.vote_state.is_leaving.get()
+            || self.vote_state.declines_lead.get()
+            || self.vote_state.is_witness;
         self.may_answer_votes() && !declines && self.failure().is_none()
     }
 
     /// Has this node take the lead from nobody, or again from anybody. It still stands for election where no
     /// leader is heard.
     pub fn decline_lead(&self, declines: bool) {
-        self.conduct.declines_lead.set(declines);
+        self.vote_state.declines_lead.set(declines);
     }
 
     /// Readies this node for its end: it takes the lead from nobody any more, and where it leads, leaves it to
     /// another voter. It goes on following and voting until it is [stopped](Group::stop). Resolves after
     /// [`LEAVE_MS_MAX`] at the latest, whoever leads then.
     pub async fn leave(&self) {
-        self.conduct.is_leaving.set(true);
+        self.vote_state.is_leaving.set(true);
         self.stand_as_allowed();
         let deadline = Instant::now() + Duration::from_millis(LEAVE_MS_MAX);
         // Alone, or cut off, there is nobody to leave it to.

@@ -3,9 +3,10 @@
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::Group;
 use crate::raft::peers::Addresses;
 use crate::raft::runtime::Glommio;
+
+use super::Group;
 
 impl Group {
     /// Watches the core until it is gone.
@@ -35,15 +36,15 @@ impl Group {
 
     fn follow(&self, addresses: &Addresses) {
         let members = self.members_now();
-        self.conduct
-            .attendance
+        self.vote_state
+            .in_sync
             .follow(members.nodes().map(|(_, node)| node));
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.stand_as_allowed();
         // Ticks would pile up at a core that is stuck.
         let ticks = self.needs_clock() && !self.is_core_stuck();
         self.raft.runtime_config().tick(ticks);
-        if self.is_joint() && self.is_leader() && !self.conduct.is_changing() {
+        if self.is_joint() && self.is_leader() && !self.vote_state.is_changing() {
             self.complete_abandoned();
         }
         self.step_down_after_failed_transfer();
@@ -51,7 +52,7 @@ impl Group {
 
     /// Completes a change of membership whose leader did not come to its second step.
     fn complete_abandoned(&self) {
-        let Some(changing) = self.conduct.begin_change() else {
+        let Some(changing) = self.vote_state.begin_change() else {
             return;
         };
         let group = self.clone();

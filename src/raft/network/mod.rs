@@ -29,6 +29,7 @@
 //! (`discovery/`), and noticing that certificates were renewed (a node reads them at its start).
 
 mod admission;
+pub mod answer;
 mod architecture;
 mod channel;
 mod connection;

@@ -8,9 +8,10 @@ use futures::{poll, stream};
 use openraft::AsyncRuntime;
 use openraft::raft::StreamAppendError;
 
-use super::*;
 use crate::raft::runtime::Glommio;
 use crate::raft::tests::storage_contract::{entry, id};
+
+use super::*;
 
 type Response = AppendEntriesResponse<Types>;
 
@@ -48,9 +49,9 @@ async fn client() -> (Rc<Manual>, Client) {
         peers: peers.clone(),
         addresses: Addresses::default(),
         answered: Answered::default(),
-        attendance: Attendance::new(Duration::from_millis(50), Duration::from_secs(1)),
+        in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
     };
-    network.attendance.follow(std::iter::empty());
+    network.in_sync.follow(std::iter::empty());
     (peers, network.new_client(2, &Node::default()).await)
 }
 

@@ -9,9 +9,9 @@
 
 mod addresses;
 mod answered;
-mod attendance;
 #[cfg(test)]
 mod contract_tests;
+mod in_sync;
 mod pipeline;
 
 use std::future::Future;
@@ -36,7 +36,7 @@ use pipeline::Pipeline;
 
 pub(super) use addresses::Addresses;
 pub(super) use answered::{Answered, Mark};
-pub(super) use attendance::Attendance;
+pub(super) use in_sync::InSyncVoters;
 
 /// A checkpoint with its content, on its way to a peer.
 pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
@@ -140,7 +140,7 @@ pub(super) struct Network {
     pub peers: Rc<dyn Peers>,
     pub addresses: Addresses,
     pub answered: Answered,
-    pub attendance: Attendance,
+    pub in_sync: InSyncVoters,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -151,7 +151,7 @@ impl RaftNetworkFactory<Types> for Network {
             line: Line {
                 peers: self.peers.clone(),
                 answered: self.answered.clone(),
-                attendance: self.attendance.clone(),
+                in_sync: self.in_sync.clone(),
                 is_witness: node.is_witness,
             },
             addresses: self.addresses.clone(),
@@ -171,7 +171,7 @@ type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Typ
 pub(super) struct Line {
     pub peers: Rc<dyn Peers>,
     pub answered: Answered,
-    pub attendance: Attendance,
+    pub in_sync: InSyncVoters,
     /// What is sent there goes without data.
     pub is_witness: bool,
 }
@@ -197,7 +197,7 @@ impl Client {
     /// An answer is a sign of life, whatever it says.
     fn heard<T>(&self, answer: io::Result<T>) -> Result<T, RPCError<Types>> {
         if answer.is_ok() {
-            self.line.attendance.note(self.first.id);
+            self.line.in_sync.note(self.first.id);
         }
         answer.map_err(unreachable)
     }

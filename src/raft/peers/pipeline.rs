@@ -4,7 +4,7 @@
 //! next entry's append says it too, so this one is held back for that, for [`PEER_COMMIT_WORD_MS`] at most.
 //! Under load that halves the number of appends and answers. A node that waits for a commit is told at once.
 //!
-//! What goes to a witness, and whose answers count, may have to wait for others: see `attendance`.
+//! What goes to a witness, and whose answers count, may have to wait for others: see `in_sync`.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -19,15 +19,16 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 
-use super::answered::Sent;
-use super::attendance::Question;
-use super::{Answer, Line, Peer, unreachable};
 use crate::limits::{
     PEER_ANSWERS_HELD, PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_WORD_MS,
 };
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, LogId, Types};
 use crate::raft::wire;
+
+use super::answered::Sent;
+use super::in_sync::Question;
+use super::{Answer, Line, Peer, unreachable};
 
 /// The answers to the appends of `input`, in their order. Ends with the input, or behind the first
 /// answer that is no success.
@@ -125,8 +126,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     }
 
     fn wait(&self, question: Question, index: u64) -> LocalBoxFuture<'static, ()> {
-        let (attendance, peers) = (&self.line.attendance, self.line.peers.clone());
-        attendance.wait(question, index, peers)
+        let (in_sync, peers) = (&self.line.in_sync, self.line.peers.clone());
+        in_sync.wait(question, index, peers)
     }
 
     /// Takes what is to be sent, as far as there is room.
@@ -240,8 +241,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
             match result {
                 Ok(Ok(last)) => {
                     this.line.answered.note(this.to.id, sent);
-                    this.line.attendance.note(this.to.id);
-                    let counts = this.is_heartbeat || !this.line.attendance.has_zones();
+                    this.line.in_sync.note(this.to.id);
+                    let counts = this.is_heartbeat || !this.line.in_sync.has_zones();
                     if counts && this.held.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }

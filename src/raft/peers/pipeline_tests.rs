@@ -7,10 +7,11 @@ use std::time::Instant;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use openraft::EntryPayload;
 
-use super::super::{Answered, Attendance, Peers};
-use super::*;
 use crate::log::Position;
 use crate::raft::types::{Entry, LeaderId, Vote};
+
+use super::super::{Answered, InSyncVoters, Peers};
+use super::*;
 
 type Request = AppendEntriesRequest<Types>;
 
@@ -78,10 +79,10 @@ fn begin() -> (
     let line = Line {
         peers: peers.clone(),
         answered: Answered::default(),
-        attendance: Attendance::new(Duration::from_millis(50), Duration::from_secs(1)),
+        in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
         is_witness: false,
     };
-    line.attendance.follow(std::iter::empty());
+    line.in_sync.follow(std::iter::empty());
     let pipeline = Pipeline::new(line, to, input);
     (peers, requests, pipeline)
 }

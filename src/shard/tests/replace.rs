@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::checkpoint::tests::wait;
-use crate::checkpoint::{Origin, Store, Supply};
+use crate::checkpoint::{Origin, SnapshotReader, Store};
 use crate::shard::Delivery;
 
 use super::author::Author;
@@ -12,7 +12,7 @@ use super::node::Node;
 use super::{run_as_one, run_seeds};
 
 /// A checkpoint of these chunks, on its way to `shards` shards. The store has to stay meanwhile.
-fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> Supply {
+fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> SnapshotReader {
     let writer = store.begin(Origin::default()).unwrap();
     let feeder = writer.feeder();
     wait(async {
@@ -25,7 +25,7 @@ fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> Supply {
 }
 
 /// The delivery that puts a checkpoint at `index` in place of what the shards hold.
-fn replacing(id: u64, index: u64, supply: Supply) -> Arc<Delivery> {
+fn replacing(id: u64, index: u64, supply: SnapshotReader) -> Arc<Delivery> {
     Arc::new(Delivery {
         id,
         index,

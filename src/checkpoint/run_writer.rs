@@ -1,0 +1,276 @@
+//! Chunks to durable rows.
+//!
+//! Chunks come in the order of the shards' tables. They are gathered to runs, each sorted into the
+//! order of rows and written as tables of its own, past the storage engine's journal and memory:
+//! a row is written once. Runs overlap; reading merges them.
+
+use std::io;
+
+use fjall::Keyspace;
+
+use crate::limits::{CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART};
+use crate::rt::memory;
+use crate::value::chunk::{ChunkReader, ENTRY_KEY_AT, REMOVED_KEY_AT, Record, read_record};
+use crate::value::{Digest, ImageError};
+
+use super::database::io_error;
+use super::meta::Layer;
+use super::row::{Place, RowWriter, is_long, long_name};
+
+/// Writes the rows of one checkpoint.
+pub(super) struct RunWriter<'d> {
+    image: &'d Keyspace,
+    layer: Layer,
+    run: Run,
+    /// Memory of a run.
+    run_bytes: usize,
+    rows: RowWriter,
+    /// The last number that told records apart. Other generations have others.
+    number: u64,
+    digest: Digest,
+    /// Entries that the shards said there are.
+    announced: u64,
+}
+
+/// What was written.
+#[derive(Clone)]
+pub(super) struct WrittenRuns {
+    /// Of what was written, not of older layers.
+    pub digest: Digest,
+    /// Of the whole image.
+    pub entries: u64,
+    pub layer: Layer,
+}
+
+/// Chunks that wait to be written together.
+#[derive(Default)]
+struct Run {
+    chunks: Vec<Vec<u8>>,
+    bytes: usize,
+    items: Vec<Item>,
+    has_removed: bool,
+}
+
+/// Rows to be made of a run's chunks.
+struct Item {
+    place: Place,
+    name: Span,
+    content: Content,
+}
+
+enum Content {
+    Record(Span),
+    /// A record in parts: where it begins.
+    Parts(Span),
+    /// The number of a record in parts.
+    Reference(u64),
+    Removed,
+}
+
+/// Bytes of one of a run's chunks: of what fits into a row.
+#[derive(Clone, Copy, Default)]
+struct Span {
+    chunk: u32,
+    bytes: u32,
+    at: usize,
+}
+
+const _: () = assert!(size_of::<Item>() <= 56);
+
+impl<'d> RunWriter<'d> {
+    /// Begins an empty image, or a layer, of this generation.
+    pub fn new(image: &'d Keyspace, generation: u64) -> Self {
+        let run_bytes = (memory::in_use() / CHECKPOINT_RUN_PART) as usize;
+        RunWriter {
+            image,
+            layer: Layer {
+                generation,
+                ..Layer::default()
+            },
+            run: Run::default(),
+            run_bytes: run_bytes.clamp(CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_BYTES_MAX),
+            rows: RowWriter::default(),
+            number: generation << 32,
+            digest: Digest::default(),
+            announced: 0,
+        }
+    }
+
+    /// Takes the records of a chunk, and writes a run when it is full.
+    pub fn chunk(&mut self, chunk: Vec<u8>) -> io::Result<()> {
+        let mut reader = ChunkReader::new(&chunk).map_err(bad_chunk)?;
+        let mut record_span = Span {
+            chunk: self.run.chunks.len() as u32,
+            at: chunk.len() - reader.rest_bytes(),
+            bytes: 0,
+        };
+        let mut long_names = Vec::new();
+        while let Some((record, bytes)) = reader.next_record().map_err(bad_chunk)? {
+            record_span.bytes = bytes.len() as u32;
+            match record {
+                Record::Entry(entry) => {
+                    self.digest += entry.digest();
+                    let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
+                    let place = Place::of_entry(entry.db, entry.key);
+                    if is_long(bytes) {
+                        self.number += 1;
+                        let parts = Place::of_parts(entry.db, entry.key, self.number);
+                        self.run.add(place, name, Content::Reference(self.number));
+                        self.run
+                            .add(parts, Span::default(), Content::Parts(record_span));
+                    } else {
+                        self.run.add(place, name, Content::Record(record_span));
+                    }
+                }
+                Record::Removed { db, key } => {
+                    let name = record_span.key(REMOVED_KEY_AT, key, &mut long_names);
+                    let place = Place::of_removed(self.layer.removed_runs, db, key);
+                    self.run.add(place, name, Content::Removed);
+                    self.run.has_removed = true;
+                }
+                Record::Kept(kept) => self.layer.kept.push(kept),
+                Record::Database { db, entries, .. } => {
+                    self.announced += entries;
+                    self.other(db, record_span);
+                }
+                Record::Catalog(image) => {
+                    self.digest += Digest::of_catalog(image);
+                    self.other(0, record_span);
+                }
+                Record::Tombstones(tombs) => self.other(tombs.db, record_span),
+            }
+            record_span.at += bytes.len();
+        }
+        self.run.bytes += chunk.len();
+        self.run.chunks.push(chunk);
+        self.run.chunks.append(&mut long_names);
+        if self.run.memory() >= self.run_bytes {
+            self.write_run()?;
+        }
+        Ok(())
+    }
+
+    fn other(&mut self, db: u8, record: Span) {
+        self.number += 1;
+        let place = Place::of_other(db, self.number);
+        self.run
+            .add(place, Span::default(), Content::Record(record));
+    }
+
+    /// Makes the rows durable. A second call has nothing left to do.
+    ///
+    /// # Errors
+    /// When they cannot be written, or when entries are missing.
+    pub fn complete(&mut self) -> io::Result<WrittenRuns> {
+        let (found, announced) = (self.digest.entries(), self.announced);
+        // A layer may do with fewer.
+        if found > announced || (found < announced && self.layer.kept.is_empty()) {
+            return Err(io::Error::other(format!(
+                "{found} entries were captured of {announced}: this is a bug"
+            )));
+        }
+        if !self.run.items.is_empty() {
+            self.write_run()?;
+        }
+        self.layer.tally = self.rows.tally;
+        self.layer.bytes = self.rows.bytes;
+        Ok(WrittenRuns {
+            digest: self.digest,
+            entries: announced,
+            layer: self.layer.clone(),
+        })
+    }
+
+    /// Writes the run as tables, synced when this returns.
+    fn write_run(&mut self) -> io::Result<()> {
+        let mut run = std::mem::take(&mut self.run);
+        let chunks = run.chunks;
+        run.items.sort_unstable_by(|a, b| {
+            a.place
+                .cmp(&b.place)
+                .then_with(|| a.name.of(&chunks).cmp(b.name.of(&chunks)))
+        });
+        let mut tables = self.image.start_ingestion().map_err(io_error)?;
+        let mut before: Option<&Item> = None;
+        for item in &run.items {
+            let name = item.name.of(&chunks);
+            let is_twice = before.is_some_and(|before| {
+                before.place == item.place && before.name.of(&chunks) == name
+            });
+            before = Some(item);
+            let emit = |key: &[u8], value: &[u8]| tables.write(key, value);
+            let written = match item.content {
+                // It came again in between.
+                Content::Removed if is_twice => Ok(()),
+                _ if is_twice => {
+                    let why = "an entry was captured twice: this is a bug";
+                    return Err(io::Error::other(why));
+                }
+                Content::Removed => self.rows.record(&item.place, name, &[], emit),
+                Content::Record(record) => {
+                    let record = record.of(&chunks);
+                    self.rows.record(&item.place, name, record, emit)
+                }
+                Content::Reference(number) => self.rows.reference(&item.place, name, number, emit),
+                Content::Parts(begin) => {
+                    let chunk = &chunks[begin.chunk as usize][begin.at..];
+                    let (_, length) = read_record(chunk).map_err(bad_chunk)?;
+                    self.rows.parts(&item.place, &chunk[..length], emit)
+                }
+            };
+            written.map_err(io_error)?;
+        }
+        self.layer.removed_runs += run.has_removed as u16;
+        // Room for the next run, which would else be copied as it grows.
+        run.items.clear();
+        self.run.items = run.items;
+        tables.finish().map_err(io_error)
+    }
+}
+
+impl Run {
+    /// In bytes.
+    fn memory(&self) -> usize {
+        self.bytes + self.items.len() * size_of::<Item>()
+    }
+
+    fn add(&mut self, place: Place, name: Span, content: Content) {
+        self.items.push(Item {
+            place,
+            name,
+            content,
+        });
+    }
+}
+
+impl Span {
+    fn of(self, chunks: &[Vec<u8>]) -> &[u8] {
+        let chunk = chunks.get(self.chunk as usize);
+        let end = self.at + self.bytes as usize;
+        let bytes = chunk.and_then(|chunk| chunk.get(self.at..end));
+        bytes.unwrap_or_default()
+    }
+
+    /// The name of a key that stands `at` bytes into the record of this span. One that had to be made
+    /// comes behind the chunk, as one of its own.
+    fn key(self, at: usize, key: &[u8], made: &mut Vec<Vec<u8>>) -> Span {
+        let Some(name) = long_name(key) else {
+            return Span {
+                at: self.at + at,
+                bytes: key.len() as u32,
+                ..self
+            };
+        };
+        let bytes = name.len() as u32;
+        made.push(name);
+        Span {
+            chunk: self.chunk + made.len() as u32,
+            bytes,
+            at: 0,
+        }
+    }
+}
+
+fn bad_chunk(error: ImageError) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.0)
+}

@@ -1,0 +1,542 @@
+//! One connection as the engine sees it: its session, and its replies in order.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+
+use crate::acl::User;
+use crate::command::Outcome;
+use crate::config::{Config, Name};
+use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
+use crate::metrics::{BackupInfo, Counters};
+use crate::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
+use crate::session::{ReplyMode, Session, Watched};
+use crate::shard::{Caller, DEMOTED};
+
+use super::blocking::{Blocking, Wait};
+use super::read_window::Window;
+use super::source_link::FollowReport;
+use super::view::ClientView;
+
+/// Where the engine finds a connection when its reply comes.
+pub trait Clients {
+    /// The connection with this id, if it is still there; it is about to be written to.
+    fn client(&mut self, id: u64) -> Option<&mut Client>;
+
+    /// Shows every connection that was not ended.
+    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>));
+
+    /// Adds what was counted of connections and their traffic.
+    fn count(&self, counters: &mut Counters);
+
+    /// Closes a connection once what was written to it is sent.
+    fn kill(&mut self, id: u64);
+
+    /// What clients waited for who are leaving, or are gone.
+    fn take_left(&mut self) -> Vec<Wait>;
+
+    /// The connection with this id, to which a message of so many bytes is about to be pushed. `None`
+    /// where it takes no more of them; one that has too much unread is closed.
+    fn listener(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
+        self.client(id)
+    }
+
+    /// Connections that have ended since the last call, of those that are [followed](Client::is_followed).
+    fn take_gone(&mut self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    /// Every connection that begins is this user from now on.
+    fn take_default_user(&mut self, _user: &User) {}
+
+    /// How it goes with the server that this node follows, and with its backups, where this core's front knows.
+    fn threads(&self) -> (Option<FollowReport>, Option<BackupInfo>) {
+        (None, None)
+    }
+
+    /// Settings changed; `names` says which.
+    fn configure(&mut self, config: &Config, names: &[Name]);
+}
+
+/// A connection's session and replies.
+#[derive(Default)]
+pub struct Client {
+    pub session: Session,
+    /// Encoded replies to be sent.
+    pub out: Vec<u8>,
+    /// Number of its core's batch that its last write went with; 0: it wrote nothing.
+    pub written: u64,
+    /// It waits for replicas (`WAIT`), perhaps for ever: a close need not wait for that.
+    pub is_pausing: bool,
+    /// Its next request waits for the end of a `CLIENT PAUSE`.
+    pub is_postponed: bool,
+    /// Where in the log the last write is that ended a wait of its.
+    pub waited_index: u64,
+    /// Its command that may wait for a key.
+    pub blocking: Blocking,
+    /// `REPLICAOF` has ended its blocking command. As in Redis, its connection closes after that reply.
+    pub is_demoted: bool,
+    /// Its core keeps something for it, and is to be told of its end.
+    pub is_followed: bool,
+    /// What comes for it instead of further replies; it closes behind that.
+    pub feed: Option<crate::psync::Pipe>,
+    /// It follows this node, and is sent every change.
+    pub replica: Option<crate::psync::Replica>,
+    /// The subscriber counts for its next request, a script.
+    pub census: Option<Box<PendingCensus>>,
+    /// When it first asked a node that had just started for a subscription, on the steady clock.
+    pub first_subscribe_ms: Option<u64>,
+    /// Messages that came while a transaction was carried out, as they are to be sent.
+    pushed: Vec<u8>,
+    /// Replies that are awaited, oldest first.
+    outstanding: VecDeque<Outstanding>,
+    /// Number of the oldest of them.
+    oldest: u32,
+    /// Writes in flight, and reads that travel behind them.
+    ordered: u32,
+    /// Reads in flight on other cores.
+    remote: u32,
+    /// Of both, the reads.
+    pub reads: Window,
+    /// Versions in flight of keys to be watched.
+    versions: u32,
+    /// Bytes of replies that came and wait behind an older one, or for their release.
+    held_bytes: usize,
+}
+
+/// Subscriber counts that were asked for.
+pub struct PendingCensus {
+    /// Of the question.
+    pub number: u64,
+    /// As the log has them, once all have answered.
+    pub counts: Option<Vec<u8>>,
+}
+
+enum Outstanding {
+    Awaited,
+    /// Awaited, and not to be sent (`CLIENT REPLY`).
+    Muted,
+    /// Awaited, and once it came, not to be sent before it is released.
+    Guarded(Option<Box<[u8]>>),
+    /// Awaited, for the transaction that is being carried out and not to be sent.
+    Kept,
+    /// Awaited, to be answered with this whatever comes.
+    Doomed(Box<[u8]>),
+    /// Came before an older one.
+    Came(Box<[u8]>),
+    /// The version of a key that is being watched; the last one of a WATCH is answered, if it is to be sent.
+    Version {
+        watched: Watched,
+        last: bool,
+    },
+}
+
+impl Client {
+    /// Answers a request at once: behind the replies that are still awaited.
+    #[inline]
+    pub fn reply(&mut self, reply: &Reply<'_>) {
+        if self.is_muted() {
+            return;
+        }
+        if self.outstanding.is_empty() {
+            encode(reply, self.session.protocol, &mut self.out);
+        } else {
+            let mut bytes = Vec::new();
+            encode(reply, self.session.protocol, &mut bytes);
+            self.held_bytes += bytes.len();
+            self.outstanding.push_back(Outstanding::Came(bytes.into()));
+        }
+    }
+
+    /// As [`Client::reply`], for a reply that is made for it: the usual ones without a look at how
+    /// to drop the rare ones.
+    #[inline]
+    pub fn reply_with(&mut self, outcome: Outcome<'_>) {
+        match outcome {
+            Ok(Reply::Bulk(Cow::Borrowed(bytes)))
+                if self.outstanding.is_empty() && self.session.reply_mode == ReplyMode::On =>
+            {
+                encode_bulk(bytes, &mut self.out);
+            }
+            Ok(reply) => self.reply(&reply),
+            Err(error) => self.refuse(error),
+        }
+    }
+
+    /// Answers with an error at once.
+    pub fn refuse(&mut self, error: Error) {
+        self.reply(&Reply::Error(error));
+    }
+
+    /// Writes a message between two replies, whatever `CLIENT REPLY` says. `message` is as RESP2 has it.
+    pub fn push(&mut self, message: &[u8]) {
+        let out = match self.session.is_executing() {
+            true => &mut self.pushed,
+            false => &mut self.out,
+        };
+        match (self.session.protocol, message) {
+            (Protocol::Resp3, [b'*', rest @ ..]) => {
+                out.reserve(message.len());
+                out.push(b'>');
+                out.extend_from_slice(rest);
+            }
+            _ => out.extend_from_slice(message),
+        }
+    }
+
+    /// Writes a message behind every reply that is awaited, as one of them may show what it is about. `at_once`:
+    /// now as well. Of a reply that may never come, it does not wait for that.
+    pub fn push_behind(&mut self, message: &[u8], at_once: bool) {
+        let is_alone = self.is_pausing && self.outstanding.len() == 1;
+        let waits_for_key = self.blocking.wait().is_some();
+        let is_free = self.is_idle() || self.session.is_executing() || is_alone || waits_for_key;
+        if is_free || at_once || self.is_pausing || self.blocking.is_under_way() {
+            self.push(message);
+        }
+        if !is_free {
+            let out = std::mem::take(&mut self.out);
+            self.push(message);
+            let bytes = std::mem::replace(&mut self.out, out);
+            self.held_bytes += bytes.len();
+            self.outstanding.push_back(Outstanding::Came(bytes.into()));
+        }
+    }
+
+    /// Lets go what was pushed while a transaction was carried out: that is through.
+    pub fn let_pushed_go(&mut self) {
+        self.out.append(&mut self.pushed);
+    }
+
+    /// Answers a client that awaits no other reply, whatever `CLIENT REPLY` says.
+    pub fn confirm(&mut self, reply: &Reply<'_>) {
+        debug_assert!(self.is_idle());
+        if self.session.reply_mode == ReplyMode::SkipNext {
+            self.session.reply_mode = ReplyMode::On;
+        }
+        encode(reply, self.session.protocol, &mut self.out);
+    }
+
+    /// Reserves the place of a reply that comes through the log.
+    #[inline]
+    pub fn await_ordered(&mut self) -> u32 {
+        self.ordered += 1;
+        self.reserve()
+    }
+
+    /// Reserves the place of a reply that comes through the log and is sent once it is released besides.
+    pub fn await_guarded(&mut self) -> u32 {
+        let number = self.await_ordered();
+        if let Some(last @ Outstanding::Awaited) = self.outstanding.back_mut() {
+            *last = Outstanding::Guarded(None);
+        }
+        number
+    }
+
+    /// Lets the reply go that has place `number`, or an error in its stead. One that is not guarded stays.
+    pub fn release(&mut self, number: u32, error: Option<&Error>) {
+        let place = number.wrapping_sub(self.oldest) as usize;
+        let Some(Outstanding::Guarded(came)) = self.outstanding.get_mut(place) else {
+            return;
+        };
+        let error: Option<Box<[u8]>> = error.map(|error| {
+            let mut bytes = Vec::new();
+            encode_error(error, &mut bytes);
+            bytes.into()
+        });
+        let is_kept = self.session.awaits_keys();
+        self.outstanding[place] = match (came.take(), error) {
+            (reply, error) if is_kept && reply.is_some() => {
+                let reply = reply.unwrap_or_default();
+                self.held_bytes -= reply.len();
+                self.session.keys_answered(error.unwrap_or(reply).into());
+                Outstanding::Came(Box::default())
+            }
+            (None, None) if is_kept => Outstanding::Kept,
+            (Some(reply), None) => Outstanding::Came(reply),
+            (Some(reply), Some(error)) => {
+                self.held_bytes = self.held_bytes - reply.len() + error.len();
+                Outstanding::Came(error)
+            }
+            (None, None) => Outstanding::Awaited,
+            (None, Some(error)) => Outstanding::Doomed(error),
+        };
+        self.send_what_came();
+    }
+
+    /// Has the reply that was awaited last kept for the transaction, which is [`Progress::Keys`].
+    ///
+    /// [`Progress::Keys`]: crate::session::Progress::Keys
+    pub fn keep_last(&mut self) {
+        if let Some(last @ (Outstanding::Awaited | Outstanding::Muted)) =
+            self.outstanding.back_mut()
+        {
+            *last = Outstanding::Kept;
+        }
+    }
+
+    /// Reserves the place of a reply that comes from another core.
+    pub fn await_remote(&mut self) -> u32 {
+        self.remote += 1;
+        self.reserve()
+    }
+
+    #[inline]
+    fn reserve(&mut self) -> u32 {
+        let number = self.oldest.wrapping_add(self.outstanding.len() as u32);
+        let awaited = match self.is_muted() {
+            true => Outstanding::Muted,
+            false => Outstanding::Awaited,
+        };
+        self.outstanding.push_back(awaited);
+        number
+    }
+
+    /// Takes the reply to a request that went out in a batch, or to another core. Answers its length.
+    #[inline]
+    pub fn answer_caller(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) -> usize {
+        let mut bytes = 0;
+        self.complete(caller.seq, caller.ordered, &mut |out| {
+            let before = out.len();
+            write(out);
+            bytes = out.len() - before;
+        });
+        if caller.read {
+            self.reads.answered(bytes);
+        }
+        bytes
+    }
+
+    /// Takes the reply that place `number` was reserved for; `write` appends it.
+    #[inline]
+    pub fn complete(&mut self, number: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        if ordered {
+            self.ordered -= 1;
+        } else {
+            self.remote -= 1;
+            self.is_pausing &= self.remote > 0;
+        }
+        match self.blocking.is_under_way() {
+            true => self.fill_place_while_blocked(number, write),
+            false => self.fill_place(number, write),
+        }
+    }
+
+    #[cold]
+    fn fill_place_while_blocked(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        self.blocking.answered(number);
+        let mut is_demoted = false;
+        self.fill_place(number, &mut |out| {
+            let before = out.len();
+            write(out);
+            // The shard may be on another core, and then only the bytes of its reply come here.
+            let error = out[before..].strip_prefix(b"-");
+            is_demoted = error.is_some_and(|error| error.starts_with(DEMOTED.0.as_bytes()));
+        });
+        self.is_demoted |= is_demoted && !self.blocking.is_under_way();
+    }
+
+    #[inline]
+    fn fill_place(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        let place = number.wrapping_sub(self.oldest) as usize;
+        if place > 0 {
+            let mut bytes = Vec::new();
+            if let Some(Outstanding::Guarded(came)) = self.outstanding.get_mut(place) {
+                write(&mut bytes);
+                self.held_bytes += bytes.len();
+                *came = Some(bytes.into());
+            } else if let Some(awaited) = self.outstanding.get_mut(place) {
+                let awaited = std::mem::replace(awaited, Outstanding::Muted);
+                self.versions -= matches!(awaited, Outstanding::Version { .. }) as u32;
+                take_reply(&mut self.session, awaited, write, &mut bytes);
+                self.held_bytes += bytes.len();
+                self.outstanding[place] = Outstanding::Came(bytes.into());
+            }
+            return;
+        }
+        match self.outstanding.pop_front() {
+            Some(Outstanding::Awaited) => write(&mut self.out),
+            Some(Outstanding::Guarded(_)) => {
+                let mut bytes = Vec::new();
+                write(&mut bytes);
+                self.held_bytes += bytes.len();
+                let came = Outstanding::Guarded(Some(bytes.into()));
+                return self.outstanding.push_front(came);
+            }
+            Some(rare) => {
+                self.versions -= matches!(rare, Outstanding::Version { .. }) as u32;
+                take_reply(&mut self.session, rare, write, &mut self.out);
+            }
+            None => {}
+        }
+        self.oldest = self.oldest.wrapping_add(1);
+        self.send_what_came();
+    }
+
+    /// Sends the replies at the front that came.
+    #[inline]
+    fn send_what_came(&mut self) {
+        while let Some(Outstanding::Came(bytes)) = self.outstanding.front() {
+            self.out.extend_from_slice(bytes);
+            self.held_bytes -= bytes.len();
+            self.outstanding.pop_front();
+            self.oldest = self.oldest.wrapping_add(1);
+        }
+    }
+
+    /// Reserves the place of a key's version, to be watched; the `last` one of a WATCH is answered.
+    pub fn await_version(&mut self, watched: Watched, last: bool) -> u32 {
+        let last = last && !self.is_muted();
+        self.ordered += 1;
+        self.versions += 1;
+        let number = self.oldest.wrapping_add(self.outstanding.len() as u32);
+        self.outstanding
+            .push_back(Outstanding::Version { watched, last });
+        number
+    }
+
+    /// Whether subscriber counts were asked for its next request.
+    pub fn has_census(&self) -> bool {
+        self.census.is_some()
+    }
+
+    /// Whether a WATCH has not come to its end.
+    pub fn awaits_version(&self) -> bool {
+        self.versions > 0
+    }
+
+    /// Whether a write, or a read behind one, is in flight.
+    #[inline]
+    pub fn has_ordered(&self) -> bool {
+        self.ordered > 0
+    }
+
+    /// Whether a read is in flight on another core.
+    #[inline]
+    pub fn has_remote(&self) -> bool {
+        self.remote > 0
+    }
+
+    /// Whether it waits for something that may take long: a key, other nodes, or the end of a pause.
+    pub fn is_blocked(&self) -> bool {
+        self.is_pausing || self.is_postponed || self.blocking.wait().is_some()
+    }
+
+    /// The request that was taken last, of this hash, may wait for a key.
+    pub fn block(&mut self, hash: u64) {
+        // Unless it was refused at once.
+        if !matches!(self.outstanding.back(), None | Some(Outstanding::Came(_))) {
+            let last = self.outstanding.len() as u32 - 1;
+            self.blocking.begin(self.oldest.wrapping_add(last), hash);
+        }
+    }
+
+    /// That command waits from now on.
+    pub fn waits(&mut self, wait: Wait) {
+        let Some(number) = self.blocking.waits(wait) else {
+            return;
+        };
+        let place = number.wrapping_sub(self.oldest) as usize;
+        // Whether every voter has what it is answered with in the end is the shard's to know.
+        if let Some(place @ (Outstanding::Guarded(None) | Outstanding::Doomed(_))) =
+            self.outstanding.get_mut(place)
+        {
+            *place = Outstanding::Awaited;
+        }
+    }
+
+    /// Bytes of replies and messages that wait behind an older reply.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Bytes of replies and messages that its front was not given.
+    #[inline]
+    pub fn unsent_bytes(&self) -> usize {
+        self.out.len() + self.pushed.len()
+    }
+
+    /// Whether every request was answered.
+    pub fn is_idle(&self) -> bool {
+        self.outstanding.is_empty()
+    }
+
+    /// Whether no more requests may be taken until replies come.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.blocking.is_under_way()
+            || self.feed.is_some()
+            || self.outstanding.len() >= REPLIES_OUTSTANDING_MAX
+            || self.held_bytes > OUTPUT_BYTES_PAUSE
+    }
+
+    /// Bytes that replies and a transaction take.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        let outstanding = self.outstanding.capacity() * size_of::<Outstanding>();
+        let queued = self.session.transaction.as_ref().map_or(0, |one| one.bytes);
+        let followed = self.session.listening.bytes + self.session.tracking.bytes;
+        let session = queued + self.session.watched_bytes + followed;
+        self.out.capacity() + self.held_bytes + outstanding + session + self.pushed.capacity()
+    }
+
+    /// Whether so many replies more may be awaited.
+    pub fn has_room_for(&self, replies: usize) -> bool {
+        self.outstanding.len() + replies <= REPLIES_OUTSTANDING_MAX
+    }
+
+    #[inline]
+    fn is_muted(&mut self) -> bool {
+        match self.session.reply_mode {
+            ReplyMode::On => false,
+            ReplyMode::Off => true,
+            ReplyMode::SkipNext => {
+                self.session.reply_mode = ReplyMode::On;
+                true
+            }
+        }
+    }
+}
+
+/// Turns what came into what is sent.
+fn take_reply(
+    session: &mut Session,
+    awaited: Outstanding,
+    write: &mut dyn FnMut(&mut Vec<u8>),
+    out: &mut Vec<u8>,
+) {
+    match awaited {
+        Outstanding::Awaited => write(out),
+        Outstanding::Kept => {
+            let mut reply = Vec::new();
+            write(&mut reply);
+            session.keys_answered(reply);
+        }
+        Outstanding::Doomed(error) if session.awaits_keys() => session.keys_answered(error.into()),
+        Outstanding::Doomed(error) => out.extend_from_slice(&error),
+        Outstanding::Muted | Outstanding::Came(_) | Outstanding::Guarded(_) => {}
+        Outstanding::Version { mut watched, last } => {
+            let mut version = Vec::new();
+            write(&mut version);
+            let text = version
+                .strip_prefix(b":")
+                .and_then(|text| text.strip_suffix(b"\r\n"));
+            if let Some(version) = text.and_then(parse_int) {
+                watched.version = version as u64;
+                session.watched.push(watched);
+                if last {
+                    encode(&Reply::Ok, session.protocol, out);
+                }
+            } else {
+                // Nobody knows its version: EXEC will find it changed.
+                watched.version = u64::MAX;
+                session.watched.push(watched);
+                if last {
+                    out.extend_from_slice(&version);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "connection_tests.rs"]
+mod tests;

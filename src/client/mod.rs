@@ -1,0 +1,19 @@
+//! A client as the engine sees it, whether it is a connection or an in-process call: its session, and its replies in
+//! request order.
+//!
+//! Invariants
+//! - Replies leave in the order of the requests, whichever core or node produces them.
+//! - The replies that a client may have outstanding are bounded; past the bound it is not read.
+//!
+//! Not done here: sockets (`server`), in-process calls (`embed`), running commands (`node`).
+
+mod blocking;
+mod connection;
+mod read_window;
+mod source_link;
+mod view;
+
+pub use blocking::Wait;
+pub use connection::{Client, Clients, PendingCensus};
+pub use source_link::{FollowReport, replica_fields, replica_role, source_fields};
+pub use view::ClientView;

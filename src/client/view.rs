@@ -1,0 +1,106 @@
+//! A connection as others see it.
+
+use crate::clock;
+use crate::escape;
+use crate::resp::Protocol;
+use crate::session::{Role, Session, TrackingMode};
+
+use super::connection::Client;
+
+/// A connection as `CLIENT LIST` shows it.
+pub struct ClientView<'v> {
+    /// What [`Clients`](crate::node::Clients) knows it by.
+    pub id: u64,
+    pub session: &'v Session,
+    pub descriptor: i32,
+    pub input_bytes: usize,
+    pub output_bytes: usize,
+    /// See [`Client::is_blocked`](crate::node::Client::is_blocked).
+    pub is_blocked: bool,
+}
+
+impl Client {
+    /// Its line of `CLIENT LIST`, without what is known of its socket alone.
+    pub fn line(&self) -> String {
+        let view = ClientView {
+            id: 0,
+            session: &self.session,
+            descriptor: -1,
+            input_bytes: 0,
+            output_bytes: self.out.len(),
+            is_blocked: self.is_blocked(),
+        };
+        view.line(clock::now_ms()).trim_end().to_string()
+    }
+}
+
+impl ClientView<'_> {
+    /// The line of `CLIENT LIST`, in Redis' field names.
+    pub fn line(&self, now_ms: u64) -> String {
+        let session = self.session;
+        let age_s = |since_ms: u64| now_ms.saturating_sub(since_ms) / 1000;
+        let queued = session
+            .transaction
+            .as_ref()
+            .map_or(-1, |one| one.queued.len() as i64);
+        let text = |bytes: &[u8]| escape::field(&String::from_utf8_lossy(bytes)).into_owned();
+        format!(
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
+             ssub={} multi={queued} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=16384 \
+             rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} \
+             lib-name={} lib-ver={}\n",
+            session.id,
+            escape::field(&session.address),
+            escape::field(&session.local_address),
+            self.descriptor,
+            text(&session.name),
+            age_s(session.connected_at_ms),
+            age_s(session.last_active_ms),
+            self.flags(),
+            session.db,
+            session.listening.channels,
+            session.listening.patterns,
+            session.listening.shard_channels,
+            session.watched.len(),
+            self.input_bytes,
+            session.transaction.as_ref().map_or(0, |one| one.bytes),
+            self.output_bytes,
+            self.input_bytes + self.output_bytes,
+            if session.last_command.is_empty() {
+                "NULL"
+            } else {
+                session.last_command
+            },
+            text(session.login.name().unwrap_or(b"(superuser)")),
+            session.tracking.redirected_to(),
+            if session.protocol == Protocol::Resp3 {
+                3
+            } else {
+                2
+            },
+            text(&session.library),
+            text(&session.library_version),
+        )
+    }
+
+    /// Redis' letters for what a connection is and does.
+    fn flags(&self) -> String {
+        let tracking = &self.session.tracking;
+        let letters = [
+            (self.session.role == Role::Monitor, 'O'),
+            (self.session.role == Role::Listener, 'P'),
+            (self.session.role == Role::Replica, 'S'),
+            (self.session.transaction.is_some(), 'x'),
+            (self.is_blocked, 'b'),
+            (tracking.is_on(), 't'),
+            (tracking.is_broken, 'R'),
+            (tracking.mode() == TrackingMode::Prefixes, 'B'),
+            (self.session.is_local, 'U'),
+        ];
+        let flags: String = letters
+            .into_iter()
+            .filter_map(|(is, letter)| is.then_some(letter))
+            .collect();
+        if flags.is_empty() { "N".into() } else { flags }
+    }
+}

@@ -1,0 +1,324 @@
+//! Commands of an application that embeds the engine.
+//!
+//! They stand in the table beside the others, with numbers of this process alone. In the log one of two
+//! commands stands for each ([`write()`]), with its name as the first argument: nodes agree on names. They run
+//! as a script does, when their entry is applied, on every replica.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+use crate::acl::IDS_MAX;
+use crate::catalog::version;
+use crate::lua::Server;
+use crate::resp::{Args, Error, Protocol, Reply};
+use crate::value::{Custom, CustomType};
+
+use super::context::{Context, Rng};
+use super::families::keys::{RESTORE_IDS, write_restore};
+use super::mutation;
+use super::script_calls::{Allowed, Calls, Inner};
+use super::spec::{Flags, Group, Keys, Outcome, Reach, Route, Spec};
+use super::table::{self, FAMILIES};
+
+/// Stand in the log for a command that writes, and for one that reads.
+const WRITES: u16 = 760;
+const READS: u16 = 761;
+
+/// The first number of a registered command.
+pub(super) const FIRST: u16 = 800;
+
+/// How many there may be: users' rights know no higher numbers.
+const COUNT_MAX: usize = IDS_MAX - FIRST as usize;
+
+/// What a command is given to work with.
+pub trait Replica {
+    /// Runs a command at this place of the log; its own error comes as [`Reply::Error`].
+    fn call(&mut self, args: Args<'_>) -> Reply<'static>;
+
+    /// Shows the application's value under a key; `None` where the key is absent.
+    ///
+    /// # Errors
+    /// The key holds something else, or may not be touched.
+    fn look(&mut self, key: &[u8], look: &mut dyn FnMut(Option<&Custom>)) -> Result<(), Error>;
+
+    /// Changes the application's value under a key, which `create` makes where the key is absent.
+    ///
+    /// # Errors
+    /// The key holds something else, or a value of another type; or it may not be changed.
+    fn change(
+        &mut self,
+        key: &[u8],
+        of: &'static CustomType,
+        create: &dyn Fn() -> Custom,
+        change: &mut dyn FnMut(&mut Custom),
+    ) -> Result<(), Error>;
+
+    /// The time of the entry, in ms since 1970: the same on every replica.
+    fn now_ms(&self) -> u64;
+
+    /// The next random number, the same on every replica.
+    fn random(&mut self) -> u64;
+}
+
+/// What a command does with its arguments, the name first. The same on every replica: a function of these,
+/// and of what it asks the replica.
+pub type Function = Box<dyn Fn(&mut dyn Replica, Args<'_>) -> Outcome<'static> + Send + Sync>;
+
+struct Registered {
+    spec: &'static Spec,
+    function: Function,
+}
+
+/// What was registered so far; `None` once the table stands.
+static REGISTERED: Mutex<Option<Vec<(Spec, Function)>>> = Mutex::new(Some(Vec::new()));
+
+/// By name.
+static ALL: LazyLock<Vec<Registered>> = LazyLock::new(|| {
+    let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = registered.take().unwrap_or_default();
+    all.sort_by_key(|(spec, _)| spec.name);
+    let numbered = (FIRST..).zip(all);
+    let own = numbered.map(|(id, (spec, function))| Registered {
+        spec: Box::leak(Box::new(Spec { id, ..spec })),
+        function,
+    });
+    own.collect()
+});
+
+/// The registered commands. From here on, no more are taken.
+pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
+    ALL.iter().map(|own| own.spec)
+}
+
+/// Puts a command into the table of this process; its number is given to it.
+///
+/// # Errors
+/// When the table is in use already, is full, or has the name.
+pub fn register(spec: Spec, function: Function) -> Result<(), String> {
+    let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(all) = &mut *registered else {
+        let text = "is registered too late: do it before the process starts its first node";
+        return Err(format!("the command '{}' {text}", spec.name));
+    };
+    if all.iter().any(|(other, _)| other.name == spec.name) {
+        return Err(format!("there are two commands '{}'", spec.name));
+    }
+    if all.len() == COUNT_MAX {
+        return Err(format!("an application has {COUNT_MAX} commands at most"));
+    }
+    all.push((spec, function));
+    Ok(())
+}
+
+/// Whether an application may not give this name, in lower case, to a command. Names that came after
+/// cluster version 1 stay free, so that no application breaks: its command hides the built-in one.
+pub fn is_taken(name: &str) -> bool {
+    let mut ours = FAMILIES.iter().flat_map(|family| family.iter());
+    ours.any(|spec| spec.name == name && spec.version == version::FIRST)
+        || matches!(name, "failover" | "migrate")
+}
+
+fn by_name(name: &[u8]) -> Option<&'static Registered> {
+    let at = ALL.binary_search_by(|own| own.spec.name.as_bytes().cmp(name));
+    at.ok().map(|at| &ALL[at])
+}
+
+/// Appends a command of the application, as [`mutation::write`] does one of ours.
+#[cold]
+fn write_own(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
+    let name = std::iter::once(spec.name.as_bytes());
+    let named: Vec<&[u8]> = name.chain(args.iter_from(1)).collect();
+    let id = if spec.writes() { WRITES } else { READS };
+    mutation::write_slices(out, id, slot, db, &named);
+}
+
+/// Appends a command of a client, whichever kind it is: see [`mutation::write`].
+#[inline]
+pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
+    match id.checked_sub(FIRST) {
+        None if RESTORE_IDS.contains(&id) => write_restore(out, id, slot, db, args),
+        None => mutation::write(out, id, slot, db, args),
+        Some(at) => write_own(out, ALL[usize::from(at)].spec, slot, db, args),
+    }
+}
+
+/// The command itself with its arguments, where one from the log stands for it.
+#[inline]
+pub fn stands_for<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec, Args<'a>) {
+    match spec.id {
+        WRITES | READS => match by_name(args.get(1)) {
+            Some(own) => (own.spec, args.skip(1)),
+            None => (spec, args),
+        },
+        _ => (spec, args),
+    }
+}
+
+/// The name of the command that stands at the start of `bytes`, where this process does not have it.
+pub fn lacking(spec: &Spec, bytes: &[u8]) -> Option<String> {
+    let name = mutation::first_argument(bytes).filter(|_| matches!(spec.id, WRITES | READS))?;
+    by_name(name)
+        .is_none()
+        .then(|| String::from_utf8_lossy(name).into_owned())
+}
+
+/// Which keys it may touch besides those that it names: any, where it names none.
+pub(super) fn reach(spec: &Spec, args: Args<'_>) -> Option<Reach> {
+    let (own, _) = stands_for(spec, args);
+    (own.id >= FIRST).then_some(match own.keys {
+        Keys::None => Reach::All,
+        _ => Reach::Named,
+    })
+}
+
+/// Runs a command of the application. `None` where it is none.
+pub(super) fn run(
+    spec: &Spec,
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    inner: &mut dyn Inner,
+) -> Option<Outcome<'static>> {
+    let (spec, args) = stands_for(spec, args);
+    let own = ALL.get(usize::from(spec.id.checked_sub(FIRST)?))?;
+    let mut keys = Vec::new();
+    spec.each_key(args, |at| keys.push(args.get(at)));
+    let allowed = match spec.keys {
+        Keys::None => Allowed::All,
+        _ => Allowed::Named(context.db as u8, &keys),
+    };
+    let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.number()));
+    let mut running = Running {
+        calls: Calls::new(context, inner, args, allowed, !spec.writes(), false),
+        command: (spec, args),
+        now_ms,
+        rng,
+        is_calling: Cell::new(false),
+    };
+    let ran = catch_unwind(AssertUnwindSafe(|| (own.function)(&mut running, args)));
+    Some(match ran {
+        Ok(outcome) => outcome,
+        // The engine's own, in the midst of a change: the node stops, as always.
+        Err(panic) if running.is_calling.get() => resume_unwind(panic),
+        // What the application has changed so far was changed by whole commands, on every replica.
+        Err(_) => Err(Error::new(format!(
+            "ERR the command '{}' panicked: see the node's messages",
+            spec.name
+        ))),
+    })
+}
+
+struct Running<'s, 'c> {
+    calls: Calls<'s, 'c>,
+    command: (&'s Spec, Args<'s>),
+    now_ms: u64,
+    rng: Rng,
+    /// The engine is at work, and not the application.
+    is_calling: Cell<bool>,
+}
+
+impl Replica for Running<'_, '_> {
+    fn call(&mut self, args: Args<'_>) -> Reply<'static> {
+        // One that called itself would end every node, and again at each start.
+        let named = args.at(0).and_then(table::by_name);
+        if named.is_some_and(|spec| spec.id >= FIRST) {
+            let text = "ERR a command of the application cannot call another one";
+            return Reply::Error(Error::fixed(text));
+        }
+        self.is_calling.set(true);
+        let reply = self.calls.call(args, Protocol::Resp3);
+        self.is_calling.set(false);
+        reply
+    }
+
+    fn look(&mut self, key: &[u8], look: &mut dyn FnMut(Option<&Custom>)) -> Result<(), Error> {
+        let is_calling = &self.is_calling;
+        is_calling.set(true);
+        let looked = self.calls.at_key(self.command, key, false, |context| {
+            let own = context.read::<Custom>(key)?;
+            is_calling.set(false);
+            look(own);
+            is_calling.set(true);
+            Ok(())
+        });
+        is_calling.set(false);
+        looked?
+    }
+
+    fn change(
+        &mut self,
+        key: &[u8],
+        of: &'static CustomType,
+        create: &dyn Fn() -> Custom,
+        change: &mut dyn FnMut(&mut Custom),
+    ) -> Result<(), Error> {
+        let is_calling = &self.is_calling;
+        is_calling.set(true);
+        let changed = self.calls.at_key(self.command, key, true, |context| {
+            let is_other = |own: &Custom| own.name() != of.name;
+            let found = context.peek::<Custom>(key)?;
+            if found.is_some_and(is_other) {
+                return Err(Error::WRONG_TYPE);
+            }
+            // Before anything is touched: it is the application's.
+            is_calling.set(false);
+            let created = found.is_none().then(create);
+            is_calling.set(true);
+            let mut own = context.change_or_create(key, || created.unwrap_or_else(create))?;
+            is_calling.set(false);
+            change(&mut own);
+            is_calling.set(true);
+            Ok(())
+        });
+        is_calling.set(false);
+        changed?
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn random(&mut self) -> u64 {
+        self.rng.number()
+    }
+}
+
+fn keys(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+    if let Some(own) = by_name(args.get(1)) {
+        own.spec.each_key(args.skip(1), |at| found.push(at + 1));
+    }
+    Reach::Named
+}
+
+const fn in_log(id: u16, name: &'static str, flags: Flags) -> Spec {
+    Spec {
+        keys: Keys::Custom(keys),
+        summary: "Stands in the log for a command of the application. Internal.",
+        ..Spec::on_key(Group::Scripting, id, name, -2, flags)
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    in_log(WRITES, "__own", Flags::WRITE),
+    in_log(READS, "__own_ro", Flags::READONLY),
+];
+
+/// A command of an application: `arity`, `keys` and the rest as Redis counts them.
+pub fn spec(
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    keys: Keys,
+    summary: &'static str,
+) -> Spec {
+    Spec {
+        keys,
+        summary,
+        complexity: "As the application says.",
+        route: match flags.has(Flags::WRITE) {
+            true => Route::Write,
+            false => Route::Read,
+        },
+        ..Spec::on_key(Group::Scripting, 0, name, arity, flags)
+    }
+}

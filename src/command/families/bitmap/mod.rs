@@ -1,0 +1,164 @@
+//! Strings as rows of bits: bit 0 is the highest of byte 0.
+//!
+//! Invariants
+//! - A string reads as if zeros followed it for ever; writing beyond its end makes it longer.
+//! - A write that neither changes a bit nor the length changes no version.
+
+mod bitop;
+mod bits;
+mod field;
+mod specs;
+
+pub(in crate::command) use specs::SPECS;
+
+use std::borrow::Cow;
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::limits::BULK_BYTES_MAX;
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::StringRef;
+
+/// The bytes of a string, none where it is absent.
+fn bytes_of(text: Option<StringRef<'_>>) -> Cow<'_, [u8]> {
+    text.map_or(Cow::Borrowed(&[]), StringRef::as_bytes)
+}
+
+/// A place in bits. `unit` is what a `#` before the number counts in, if it may stand there.
+fn offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> {
+    let (digits, scale) = match (argument, unit) {
+        ([b'#', digits @ ..], Some(bits)) => (digits, bits as i64),
+        _ => (argument, 1),
+    };
+    parse_int(digits)
+        .and_then(|number| number.checked_mul(scale))
+        .and_then(|offset| usize::try_from(offset).ok())
+        .filter(|offset| offset / 8 < BULK_BYTES_MAX)
+        .ok_or(Error::fixed(
+            "ERR bit offset is not an integer or out of range",
+        ))
+}
+
+/// Makes the string at `key`, which is created if need be, at least `length` bytes long.
+fn grow(context: &mut Context<'_>, key: &[u8], length: usize) -> Result<(), Error> {
+    let before = context.peek_string(key)?.map(StringRef::len);
+    if before.is_none_or(|before| before < length) {
+        let mut text = context.change_or_create_string(key)?;
+        text.make_mut().resize(length, 0);
+    }
+    Ok(())
+}
+
+fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    let offset = offset(args.get(2), None)?;
+    let bit = match args.get(3) {
+        b"0" => false,
+        b"1" => true,
+        _ => {
+            return Err(Error::fixed("ERR bit is not an integer or out of range"));
+        }
+    };
+    grow(context, key, offset / 8 + 1)?;
+    let before = bits::get(&bytes_of(context.peek_string(key)?), offset);
+    if before != bit
+        && let Some(mut text) = context.change_string(key)?
+    {
+        text.make_mut()[offset / 8] ^= 0x80 >> (offset % 8);
+    }
+    Ok(Reply::flag(before))
+}
+
+fn getbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let offset = offset(args.get(2), None)?;
+    let bytes = bytes_of(context.read_string(args.get(1))?);
+    Ok(Reply::flag(bits::get(&bytes, offset)))
+}
+
+/// A range as it was given: both ends may count from the end, in bytes or in bits.
+struct Range {
+    first: i64,
+    last: Option<i64>,
+    in_bits: bool,
+}
+
+impl Range {
+    /// Reads `first [last [BYTE | BIT]]` from argument `at` on; the whole string where there is
+    /// none.
+    fn parse(args: Args<'_>, at: usize) -> Result<Range, Error> {
+        let number = |index| match args.at(index) {
+            Some(argument) => parse_int(argument).map(Some).ok_or(Error::NOT_INTEGER),
+            None => Ok(None),
+        };
+        let first = number(at)?.unwrap_or(0);
+        let last = number(at + 1)?;
+        let in_bits = args.is(at + 2, "bit");
+        let is_known = in_bits || args.is(at + 2, "byte") || args.len() == at + 2;
+        if args.len() > at + 3 || (args.len() > at + 2 && !is_known) {
+            return Err(Error::SYNTAX);
+        }
+        Ok(Range {
+            first,
+            last,
+            in_bits,
+        })
+    }
+
+    /// The places in bits, of a string of `length` bytes.
+    fn resolve(&self, length: usize) -> std::ops::Range<usize> {
+        let length = length as i64 * if self.in_bits { 8 } else { 1 };
+        let place = |index: i64| match index {
+            ..0 => (length + index.max(-length)).max(0),
+            _ => index,
+        };
+        let (first, last) = (place(self.first), place(self.last.unwrap_or(-1)));
+        let last = last.min(length - 1);
+        if first > last {
+            return 0..0;
+        }
+        let scale = if self.in_bits { 1 } else { 8 };
+        first as usize * scale..(last as usize + 1) * scale
+    }
+}
+
+fn bitcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    if args.len() == 3 && !context.since(version::SECOND) {
+        return Err(Error::SYNTAX);
+    }
+    let range = Range::parse(args, 2)?;
+    let bytes = bytes_of(context.read_string(args.get(1))?);
+    // Two ends behind the start in the wrong order are an empty range, however short the string.
+    if range.first < 0
+        && range
+            .last
+            .is_some_and(|last| last < 0 && range.first > last)
+    {
+        return Ok(Reply::Int(0));
+    }
+    let range = range.resolve(bytes.len());
+    Ok(Reply::count(bits::count(&bytes, range)))
+}
+
+fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let bit = match parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)? {
+        0 => false,
+        1 => true,
+        _ => return Err(Error::fixed("ERR The bit argument must be 1 or 0.")),
+    };
+    let given = Range::parse(args, 3)?;
+    let Some(text) = context.read_string(args.get(1))? else {
+        return Ok(Reply::Int(if bit { -1 } else { 0 }));
+    };
+    let bytes = text.as_bytes();
+    let range = given.resolve(bytes.len());
+    let found = bits::position(&bytes, range.clone(), bit);
+    drop(bytes);
+    context.sink.scanned = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
+    Ok(Reply::Int(match found {
+        Some(place) => place as i64,
+        // A string whose end was not named goes on with zeros.
+        None if !bit && given.last.is_none() && !range.is_empty() => range.end as i64,
+        None => -1,
+    }))
+}

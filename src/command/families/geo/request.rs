@@ -1,0 +1,273 @@
+//! What searches ask for.
+
+use crate::command::families::argument::integer;
+use crate::command::spec::Reach;
+use crate::resp::{Args, Error, parse_double};
+use crate::value::SortedSet;
+
+use super::area::Shape;
+use super::distance;
+use super::grid::Point;
+use super::place::point;
+use super::polygon::Polygon;
+
+/// Which command it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// `GEORADIUS`: the centre is a place.
+    Radius { may_store: bool },
+    /// `GEORADIUSBYMEMBER`: the centre is a member.
+    RadiusByMember { may_store: bool },
+    /// `GEOSEARCH`
+    Search,
+    /// `GEOSEARCHSTORE`
+    SearchStore,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    NearestFirst,
+    FarthestFirst,
+}
+
+#[derive(Debug, Default)]
+pub struct Request<'a> {
+    /// `None`, and so is `shape`, for a polygon, or where the key is absent and it does not matter.
+    pub centre: Option<Point>,
+    /// In metres.
+    pub shape: Option<Shape>,
+    pub polygon: Option<Polygon>,
+    /// Metres of the unit in which distances are told.
+    pub unit: f64,
+    pub order: Option<Order>,
+    /// 0: all.
+    pub count: usize,
+    /// Any places of the area will do, not the nearest ones.
+    pub any: bool,
+    pub with_distance: bool,
+    pub with_score: bool,
+    pub with_place: bool,
+    /// Where the members go.
+    pub store: Option<&'a [u8]>,
+    /// They are stored with their distances as scores.
+    pub store_distance: bool,
+    /// Whether the centre was given as a member.
+    by_member: bool,
+    /// Whether the cluster version has `BYPOLYGON`.
+    knows_polygons: bool,
+}
+
+impl Form {
+    fn is_search(self) -> bool {
+        matches!(self, Form::Search | Form::SearchStore)
+    }
+
+    fn may_store_anywhere(self) -> bool {
+        matches!(
+            self,
+            Form::Radius { may_store: true } | Form::RadiusByMember { may_store: true }
+        )
+    }
+}
+
+impl<'a> Request<'a> {
+    /// `set` is what is searched, `None` where it is absent: then the centre is not looked for in it.
+    ///
+    /// # Errors
+    /// As Redis, and in its order.
+    pub fn parse(
+        form: Form,
+        set: Option<&SortedSet>,
+        args: Args<'a>,
+        knows_polygons: bool,
+    ) -> Result<Self, Error> {
+        let mut request = Request {
+            unit: 1.0,
+            knows_polygons,
+            ..Request::default()
+        };
+        let mut at = match form {
+            Form::Radius { .. } => {
+                request.centre = Some(point(args, 2)?);
+                request.circle(args, 4)?;
+                6
+            }
+            Form::RadiusByMember { .. } => {
+                if set.is_some() {
+                    request.centre = place_of(set, args.get(2))?;
+                    request.circle(args, 3)?;
+                }
+                5
+            }
+            Form::Search => 2,
+            Form::SearchStore => {
+                request.store = Some(args.get(1));
+                3
+            }
+        };
+        while at < args.len() {
+            at += 1 + request.take(form, set, args, at)?;
+        }
+        request.check(form, args)?;
+        Ok(request)
+    }
+
+    /// Takes the option at `at`. Answers how many arguments belong to it.
+    fn take(
+        &mut self,
+        form: Form,
+        set: Option<&SortedSet>,
+        args: Args<'a>,
+        at: usize,
+    ) -> Result<usize, Error> {
+        let behind = args.len() - at - 1;
+        // A polygon takes the place of both the centre and the shape.
+        let is_search = form.is_search() && self.polygon.is_none();
+        let has_area = self.centre.is_some() || self.by_member || self.shape.is_some();
+        let is_box = matches!(self.shape, Some(Shape::Box { .. }));
+        let is_circle = matches!(self.shape, Some(Shape::Circle { .. }));
+        let has_place = self.centre.is_some() && !self.by_member;
+        match args.get(at).to_ascii_lowercase().as_slice() {
+            b"withdist" => self.with_distance = true,
+            b"withhash" => self.with_score = true,
+            b"withcoord" => self.with_place = true,
+            b"any" => self.any = true,
+            b"asc" => self.order = Some(Order::NearestFirst),
+            b"desc" => self.order = Some(Order::FarthestFirst),
+            b"count" if behind >= 1 => {
+                let count = usize::try_from(integer(args.get(at + 1))?).ok();
+                let count = count.filter(|count| *count > 0);
+                self.count = count.ok_or(Error::fixed("ERR COUNT must be > 0"))?;
+                return Ok(1);
+            }
+            word @ (b"store" | b"storedist") if form.may_store_anywhere() && behind >= 1 => {
+                self.store = Some(args.get(at + 1));
+                self.store_distance = word == b"storedist";
+                return Ok(1);
+            }
+            b"storedist" if form == Form::SearchStore => self.store_distance = true,
+            b"frommember" if is_search && behind >= 1 && !has_place => {
+                self.centre = place_of(set, args.get(at + 1))?;
+                self.by_member = true;
+                return Ok(1);
+            }
+            b"fromlonlat" if is_search && behind >= 2 && !self.by_member => {
+                self.centre = Some(point(args, at + 1)?);
+                return Ok(2);
+            }
+            b"byradius" if is_search && behind >= 2 && !is_box => {
+                self.circle(args, at + 1)?;
+                return Ok(2);
+            }
+            b"bybox" if is_search && behind >= 3 && !is_circle => {
+                self.rectangle(args, at + 1)?;
+                return Ok(3);
+            }
+            b"bypolygon" if form.is_search() && self.knows_polygons && behind >= 2 && !has_area => {
+                let polygon = self.polygon.insert(Polygon::parse(args, at + 1)?);
+                return Ok(polygon.argument_count());
+            }
+            _ => return Err(Error::SYNTAX),
+        }
+        Ok(0)
+    }
+
+    /// `radius unit`
+    fn circle(&mut self, args: Args<'_>, at: usize) -> Result<(), Error> {
+        let radius = length(args.get(at), "ERR need numeric radius")?;
+        if radius < 0.0 {
+            return Err(Error::fixed("ERR radius cannot be negative"));
+        }
+        self.unit = distance::unit(args.get(at + 1))?;
+        self.shape = Some(Shape::Circle {
+            radius: radius * self.unit,
+        });
+        Ok(())
+    }
+
+    /// `width height unit`
+    fn rectangle(&mut self, args: Args<'_>, at: usize) -> Result<(), Error> {
+        let width = length(args.get(at), "ERR need numeric width")?;
+        let height = length(args.get(at + 1), "ERR need numeric height")?;
+        if width < 0.0 || height < 0.0 {
+            return Err(Error::fixed("ERR height or width cannot be negative"));
+        }
+        self.unit = distance::unit(args.get(at + 2))?;
+        self.shape = Some(Shape::Box {
+            width: width * self.unit,
+            height: height * self.unit,
+        });
+        Ok(())
+    }
+
+    /// Whether the options go with each other.
+    fn check(&self, form: Form, args: Args<'_>) -> Result<(), Error> {
+        if self.store.is_some() && (self.with_distance || self.with_score || self.with_place) {
+            let what = match form {
+                Form::SearchStore => "GEOSEARCHSTORE",
+                _ => "STORE option in GEORADIUS",
+            };
+            return Err(Error::new(format!(
+                "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            )));
+        }
+        let name = || args.get(0).escape_ascii();
+        let needs_area = form.is_search() && self.polygon.is_none();
+        if needs_area && self.centre.is_none() && !self.by_member {
+            return Err(Error::new(format!(
+                "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}",
+                name()
+            )));
+        }
+        if needs_area && self.shape.is_none() {
+            return Err(Error::new(format!(
+                "ERR exactly one of BYRADIUS and BYBOX can be specified for {}",
+                name()
+            )));
+        }
+        if self.any && self.count == 0 {
+            return Err(Error::fixed("ERR the ANY argument requires COUNT argument"));
+        }
+        Ok(())
+    }
+}
+
+fn length(argument: &[u8], text: &'static str) -> Result<f64, Error> {
+    parse_double(argument).ok_or(Error::fixed(text))
+}
+
+/// Where a member of `set` is; `None` where there is no set.
+fn place_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, Error> {
+    let Some(set) = set else { return Ok(None) };
+    let score = set.score(member);
+    let place = score.map(Point::of_score);
+    let text = "ERR could not decode requested zset member";
+    place.map(Some).ok_or(Error::fixed(text))
+}
+
+/// The keys of `GEORADIUS`: what is searched, and where the result goes.
+pub fn keys_of_radius(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+    keys_of(args, 6, found)
+}
+
+pub fn keys_of_radius_by_member(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+    keys_of(args, 5, found)
+}
+
+/// The last `STORE` counts, from argument `from` on.
+fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> Reach {
+    if args.len() > 1 {
+        found.push(1);
+    }
+    let (mut at, mut store) = (from, None);
+    while at + 1 < args.len() {
+        if args.is(at, "store") || args.is(at, "storedist") {
+            store = Some(at + 1);
+        }
+        // What stands behind these is no option.
+        let has_value = store == Some(at + 1) || args.is(at, "count");
+        at += 1 + usize::from(has_value);
+    }
+    found.extend(store);
+    Reach::Named
+}

@@ -1,0 +1,194 @@
+//! Members within an area: `GEOSEARCH`, `GEOSEARCHSTORE`, and the `GEORADIUS` family before them.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Reply};
+use crate::value::{Kind, SortedSet};
+
+use super::area::Area;
+use super::distance::{self, Origin};
+use super::grid::{Cell, Point, SCORES_END};
+use super::place;
+use super::request::{Form, Order, Request};
+
+/// A member that lies in the area.
+struct Found<'s> {
+    member: &'s [u8],
+    score: f64,
+    point: Point,
+    /// From the centre, in metres.
+    distance: f64,
+}
+
+pub(super) fn georadius<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    search(context, args, Form::Radius { may_store: true })
+}
+
+pub(super) fn georadius_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    search(context, args, Form::Radius { may_store: false })
+}
+
+pub(super) fn georadiusbymember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    search(context, args, Form::RadiusByMember { may_store: true })
+}
+
+pub(super) fn georadiusbymember_ro<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+) -> Outcome<'k> {
+    search(context, args, Form::RadiusByMember { may_store: false })
+}
+
+pub(super) fn geosearch<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    search(context, args, Form::Search)
+}
+
+pub(super) fn geosearchstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    search(context, args, Form::SearchStore)
+}
+
+fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outcome<'k> {
+    let source = args.get(if form == Form::SearchStore { 2 } else { 1 });
+    let (resp3, limits) = (context.resp3, context.catalog.encodings());
+    let set = context.read::<SortedSet>(source)?;
+    let request = Request::parse(form, set, args, context.since(version::SECOND))?;
+    if context.in_script {
+        context.sink.scanned = steps(context.peek::<SortedSet>(source)?, &request);
+    }
+    let Some(destination) = request.store else {
+        let found = find(context.peek::<SortedSet>(source)?, &request);
+        let replies = found.into_iter().map(|one| show(one, &request, resp3));
+        return Ok(Reply::Array(replies.collect()));
+    };
+    let mut result = SortedSet::default();
+    for one in find(context.peek::<SortedSet>(source)?, &request) {
+        let score = match request.store_distance {
+            true => one.distance / request.unit,
+            false => one.score,
+        };
+        result.insert(one.member, score, limits);
+    }
+    let len = result.len();
+    context.store(destination, result.into_value());
+    Ok(Reply::count(len))
+}
+
+/// The members that a request asks for, in its order.
+fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>> {
+    match (set, &request.polygon, request.centre.zip(request.shape)) {
+        (Some(set), Some(polygon), _) => find_in(set, request, &polygon.cells(), |point| {
+            polygon.distance_to(point)
+        }),
+        (Some(set), None, Some((centre, shape))) => {
+            let origin = Origin::new(centre);
+            let area = Area { origin, shape };
+            find_in(set, request, &area.cells(), |point| area.distance_to(point))
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// What a script is charged for a search, in steps along a list: see `script_cost.rs`.
+fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
+    let (cells, each) = match (&request.polygon, request.centre.zip(request.shape)) {
+        (Some(polygon), _) => (polygon.cells(), 4 + polygon.argument_count() / 16),
+        (None, Some((centre, shape))) => {
+            let origin = Origin::new(centre);
+            (Area { origin, shape }.cells(), 4)
+        }
+        (None, None) => return 0,
+    };
+    let members = |set| ranks(set, &cells).map(|ranks| ranks.len()).sum();
+    let most = if request.any {
+        request.count
+    } else {
+        usize::MAX
+    };
+    set.map_or(0, members).min(most) * each
+}
+
+/// The ranks of the members in `cells`.
+fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Range<usize>> + 'a {
+    let ranges = cells.iter().map(|cell| cell.scores());
+    // What lies at the very end of the map.
+    let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
+    ranges.map(|scores| {
+        let below = |bound: f64| set.partition_point(|_, score| score < bound);
+        below(scores.start)..below(scores.end)
+    })
+}
+
+/// As [`find`], among the members in `cells`. `distance_to` is `None` for a place outside of the area.
+fn find_in<'s>(
+    set: &'s SortedSet,
+    request: &Request<'_>,
+    cells: &[Cell],
+    distance_to: impl Fn(Point) -> Option<f64>,
+) -> Vec<Found<'s>> {
+    let members = ranks(set, cells).flat_map(|ranks| set.range(ranks.start, ranks.end));
+    let inside = members.filter_map(|(member, score)| {
+        let point = Point::of_score(score);
+        let distance = distance_to(point)?;
+        Some(Found {
+            member,
+            score,
+            point,
+            distance,
+        })
+    });
+    let count = match request.count {
+        0 => usize::MAX,
+        count => count,
+    };
+    if request.any {
+        let mut found: Vec<Found<'s>> = inside.take(count).collect();
+        if let Some(order) = request.order {
+            found.sort_by(|a, b| compare(a, b, order));
+        }
+        return found;
+    }
+    let mut found: Vec<Found<'s>> = inside.collect();
+    let by_default = (count < usize::MAX).then_some(Order::NearestFirst);
+    if let Some(order) = request.order.or(by_default) {
+        if count < found.len() {
+            found.select_nth_unstable_by(count, |a, b| compare(a, b, order));
+            found.truncate(count);
+        }
+        found.sort_unstable_by(|a, b| compare(a, b, order));
+    }
+    found
+}
+
+/// No two are equal: what is found does not depend on how it is sorted.
+fn compare(a: &Found<'_>, b: &Found<'_>, order: Order) -> Ordering {
+    let ordering = a.distance.total_cmp(&b.distance);
+    let ordering = match order {
+        Order::NearestFirst => ordering,
+        Order::FarthestFirst => ordering.reverse(),
+    };
+    let by_place = || a.score.total_cmp(&b.score);
+    ordering
+        .then_with(by_place)
+        .then_with(|| a.member.cmp(b.member))
+}
+
+/// A member alone, or with what is asked for besides.
+fn show<'s>(one: Found<'s>, request: &Request<'_>, resp3: bool) -> Reply<'s> {
+    let member = Reply::bulk(one.member);
+    let distance = || distance::reply(one.distance / request.unit);
+    let besides = [
+        request.with_distance.then(distance),
+        request.with_score.then_some(Reply::Int(one.score as i64)),
+        request.with_place.then(|| place::reply(one.point, resp3)),
+    ];
+    let mut all = vec![member];
+    all.extend(besides.into_iter().flatten());
+    match all.len() {
+        1 => all.remove(0),
+        _ => Reply::Array(all),
+    }
+}

@@ -1,0 +1,120 @@
+use crate::command::context::Rng;
+
+use super::area::{Area, Shape};
+use super::distance::{EARTH_RADIUS, Origin};
+use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point, SCORES_END, STEPS_MAX};
+
+fn part(rng: &mut Rng) -> f64 {
+    rng.below(1 << 30) as f64 / (1 << 30) as f64
+}
+
+/// Anywhere, and often where maps end.
+fn draw_point(rng: &mut Rng) -> Point {
+    let mut draw = |most: f64| match rng.below(6) {
+        0 => most * [-1.0, 1.0, 0.999, -0.999, 0.0][rng.below(5)],
+        _ => most * (2.0 * part(rng) - 1.0),
+    };
+    Point {
+        longitude: draw(LONGITUDE_MAX),
+        latitude: draw(LATITUDE_MAX),
+    }
+}
+
+/// From some metres to all of the earth.
+fn draw_length(rng: &mut Rng) -> f64 {
+    match rng.below(20) {
+        0 => 0.0,
+        1 => f64::INFINITY,
+        _ => 4.0 * EARTH_RADIUS * part(rng) / (1u64 << rng.below(20)) as f64,
+    }
+}
+
+#[test]
+fn the_cells_of_an_area_hold_all_that_lies_in_it() {
+    let mut rng = Rng::new(1);
+    let points: Vec<Point> = (0..400).map(|_| draw_point(&mut rng)).collect();
+    let (mut inside, mut read) = (0, 0);
+    for _ in 0..4000 {
+        let shape = match rng.below(2) {
+            0 => Shape::Circle {
+                radius: draw_length(&mut rng),
+            },
+            _ => Shape::Box {
+                width: draw_length(&mut rng),
+                height: draw_length(&mut rng),
+            },
+        };
+        let centre = match rng.below(2) {
+            0 => draw_point(&mut rng),
+            _ => Point::of_score(points[rng.below(points.len())].score()),
+        };
+        let area = Area {
+            origin: Origin::new(centre),
+            shape,
+        };
+        let cells = area.cells();
+        for point in &points {
+            let score = point.score();
+            let is_read =
+                score >= SCORES_END || cells.iter().any(|one| one.scores().contains(&score));
+            let is_inside = area.distance_to(Point::of_score(score)).is_some();
+            assert!(is_read || !is_inside, "{area:?}, {point:?}, {cells:?}");
+            inside += usize::from(is_inside);
+            read += usize::from(is_read);
+        }
+    }
+    assert!(inside > 50_000 && read < 4 * inside, "{inside} of {read}");
+}
+
+#[test]
+fn a_score_stands_for_the_place_that_it_was_made_of() {
+    let mut rng = Rng::new(2);
+    for _ in 0..10_000 {
+        let point = draw_point(&mut rng);
+        let back = Point::of_score(point.score());
+        // At the very end of the map a score has a bit too many for all of them to be kept.
+        let cells = if point.longitude == LONGITUDE_MAX {
+            2.0
+        } else {
+            1.0
+        };
+        let steps = (1u64 << STEPS_MAX) as f64 / cells;
+        assert!(
+            (back.longitude - point.longitude).abs() <= 2.0 * LONGITUDE_MAX / steps,
+            "{point:?}"
+        );
+        assert!(
+            (back.latitude - point.latitude).abs() <= 2.0 * LATITUDE_MAX / steps,
+            "{point:?}"
+        );
+        let far = point.longitude.abs() > 179.99 || point.latitude.abs() > 85.05;
+        assert!(far || back.score() == point.score(), "{point:?}");
+    }
+}
+
+#[test]
+fn the_cells_of_a_polygon_hold_all_that_lies_in_it() {
+    use super::polygon::Polygon;
+
+    let (mut rng, mut inside) = (Rng::new(5), 0);
+    for _ in 0..2000 {
+        let (centre, reach) = (draw_point(&mut rng), 360.0 / f64::from(1 << rng.below(24)));
+        let mut near =
+            |degrees: f64, most: f64| (degrees + (part(&mut rng) - 0.5) * reach).clamp(-most, most);
+        let mut points = std::iter::repeat_with(|| Point {
+            longitude: near(centre.longitude, LONGITUDE_MAX),
+            latitude: near(centre.latitude, LATITUDE_MAX),
+        });
+        let polygon = Polygon::new(points.by_ref().take(5).collect());
+        let cells = polygon.cells();
+        assert!(cells.len() <= 9);
+        for score in points.take(50).map(Point::score) {
+            if score < SCORES_END && polygon.distance_to(Point::of_score(score)).is_some() {
+                inside += 1;
+                let holding = cells.iter().filter(|cell| cell.scores().contains(&score));
+                assert_eq!(holding.count(), 1, "{polygon:?}: {score}");
+            }
+        }
+    }
+    assert!(inside > 5000, "{inside}");
+}

@@ -1,0 +1,345 @@
+//! Fields that expire: the `HEXPIRE` family, and what gets, sets or deletes fields by the way.
+//!
+//! A field is absent from the moment it is due. The leader proposes its removal, as it does for keys; a write
+//! that names it takes it out before.
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::expiry::{Unit, reported};
+use crate::command::spec::Outcome;
+use crate::limits::EXPIRE_LOOKS;
+use crate::resp::{Args, Error, Reply};
+use crate::value::Hash;
+
+use super::request::{Command, Condition, Lifetime, Request, until};
+
+/// What is said of a field that is not there, and of one that never expires.
+const ABSENT: i64 = -2;
+const NEVER: i64 = -1;
+
+/// What became of the times of a hash's fields, for whoever is told of it.
+#[derive(Default)]
+struct Effects {
+    set: bool,
+    taken: bool,
+    removed: bool,
+}
+
+/// Has a field that is there expire at a time; where that has passed, the field goes.
+fn expire(hash: &mut Hash, field: &[u8], at_ms: u64, now_ms: u64, effects: &mut Effects) {
+    if at_ms <= now_ms {
+        effects.removed |= hash.remove(field);
+    } else {
+        hash.set_expiry(field, Some(at_ms));
+        effects.set = true;
+    }
+}
+
+/// Tells what happened to the fields of a hash that was changed, and takes it away where none is left.
+fn tell(context: &mut Context<'_>, key: &[u8], effects: &Effects) {
+    let events = [
+        (effects.set, "hexpire"),
+        (effects.taken, "hpersist"),
+        (effects.removed, "hdel"),
+    ];
+    let mut gate = context.gate();
+    for (_, name) in events.into_iter().filter(|(is, _)| *is) {
+        gate.note_besides(key, name);
+    }
+    if effects.set {
+        gate.await_fields(key, true);
+    }
+    context.remove_if_empty(key);
+}
+
+pub(super) fn hexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    move_expiry(context, args, Unit::Seconds, "hexpire")
+}
+
+pub(super) fn hpexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    move_expiry(context, args, Unit::Milliseconds, "hpexpire")
+}
+
+pub(super) fn hexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    move_expiry(context, args, Unit::UnixSeconds, "hexpireat")
+}
+
+pub(super) fn hpexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    move_expiry(context, args, Unit::UnixMilliseconds, "hpexpireat")
+}
+
+/// `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field ..`
+fn move_expiry<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    unit: Unit,
+    command: &str,
+) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let is_there = context.peek::<Hash>(key)?.is_some();
+    let at_ms = until(args.get(2), unit, now_ms, command)?;
+    let request = Request::parse(args, 3, Command::Expire, now_ms)?;
+    if !is_there {
+        return Ok(none(&request));
+    }
+    let latest_ms = reported(context, u64::MAX);
+    let may_change = |hash: &Hash, field: &[u8]| {
+        let is_there = hash.fields_at(now_ms).get(field).is_some();
+        is_there.then(|| match request.condition {
+            Some(Condition::Expiry(one)) => {
+                let before_ms = hash
+                    .expiry_ms(field)
+                    .map(|before_ms| before_ms.min(latest_ms));
+                one.allows(before_ms, at_ms as i64)
+            }
+            _ => true,
+        })
+    };
+    let hash = context.peek::<Hash>(key)?;
+    let changes = hash.is_some_and(|hash| {
+        let mut fields = request.fields();
+        fields.any(|field| may_change(hash, field) == Some(true))
+    });
+    let (mut said, mut effects) = (Vec::new(), Effects::default());
+    let mut say = |fate: i64| said.push(Reply::Int(fate));
+    if !changes {
+        let fates = hash.into_iter().flat_map(|hash| {
+            let fields = request.fields();
+            fields.map(|field| may_change(hash, field).map_or(ABSENT, |_| 0))
+        });
+        fates.for_each(say);
+        return Ok(Reply::Array(said));
+    }
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        for field in request.fields() {
+            match may_change(&hash, field) {
+                None => say(ABSENT),
+                Some(false) => say(0),
+                Some(true) => {
+                    expire(&mut hash, field, at_ms, now_ms, &mut effects);
+                    say(if at_ms <= now_ms { 2 } else { 1 });
+                }
+            }
+        }
+    }
+    tell(context, key, &effects);
+    Ok(Reply::Array(said))
+}
+
+/// The reply where there is no hash.
+fn none(request: &Request<'_>) -> Reply<'static> {
+    Reply::Array(vec![Reply::Int(ABSENT); request.fields().len()])
+}
+
+pub(super) fn httl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let now_ms = context.now_ms;
+    times_of(context, args, |at_ms| (at_ms - now_ms).div_ceil(1000))
+}
+
+pub(super) fn hpttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let now_ms = context.now_ms;
+    times_of(context, args, |at_ms| at_ms - now_ms)
+}
+
+pub(super) fn hexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    times_of(context, args, |at_ms| at_ms.div_ceil(1000))
+}
+
+pub(super) fn hpexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    times_of(context, args, |at_ms| at_ms)
+}
+
+/// `show` of when each field expires.
+fn times_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64) -> Outcome<'k> {
+    let hash = context.read::<Hash>(args.get(1))?;
+    let request = Request::only_fields(args)?;
+    let times = request.fields().map(|field| {
+        let is_there = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
+        let time = hash.filter(is_there).map(|hash| hash.expiry_ms(field));
+        Reply::Int(match time {
+            None => ABSENT,
+            Some(None) => NEVER,
+            Some(Some(at_ms)) => show(reported(context, at_ms)) as i64,
+        })
+    });
+    Ok(Reply::Array(times.collect()))
+}
+
+/// `HPERSIST key FIELDS count field ..`
+pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let hash = context.peek::<Hash>(key)?;
+    let request = Request::only_fields(args)?;
+    let Some(hash) = hash else {
+        return Ok(none(&request));
+    };
+    let time_of = |hash: &Hash, field: &[u8]| {
+        let is_there = hash.fields_at(now_ms).get(field).is_some();
+        is_there.then(|| hash.expiry_ms(field))
+    };
+    let mut fields = request.fields();
+    let changes = fields.any(|field| matches!(time_of(hash, field), Some(Some(_))));
+    let fate = |time: Option<Option<u64>>| match time {
+        None => ABSENT,
+        Some(None) => NEVER,
+        Some(Some(_)) => 1,
+    };
+    if !changes {
+        let fates = request.fields().map(|field| fate(time_of(hash, field)));
+        return Ok(Reply::Array(fates.map(Reply::Int).collect()));
+    }
+    let mut said = Vec::new();
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        for field in request.fields() {
+            said.push(Reply::Int(fate(time_of(&hash, field))));
+            hash.set_expiry(field, None);
+        }
+    }
+    let effects = Effects {
+        taken: true,
+        ..Effects::default()
+    };
+    tell(context, key, &effects);
+    Ok(Reply::Array(said))
+}
+
+/// The values of fields as they are now, copied.
+fn values<'k>(hash: Option<&Hash>, request: &Request<'_>, now_ms: u64) -> Reply<'k> {
+    let fields = hash.map(|hash| hash.fields_at(now_ms));
+    let value = |field| fields.and_then(|fields| fields.get(field));
+    let values = request
+        .fields()
+        .map(|field| value(field).map_or(Reply::Null, Reply::bulk_owned));
+    Reply::Array(values.collect())
+}
+
+/// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field ..`
+pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let hash = context.peek::<Hash>(key)?;
+    let request = Request::parse(args, 2, Command::Get, now_ms)?;
+    let changes = |hash: &Hash, field: &[u8]| {
+        let is_there = hash.fields_at(now_ms).get(field).is_some();
+        is_there
+            && match request.lifetime {
+                Lifetime::Until(_) => true,
+                Lifetime::Never => hash.expiry_ms(field).is_some(),
+                Lifetime::Usual | Lifetime::Kept => false,
+            }
+    };
+    let any = |hash: &Hash| request.fields().any(|field| changes(hash, field));
+    if !hash.is_some_and(any) {
+        return Ok(values(hash, &request, now_ms));
+    }
+    let (mut said, mut effects) = (Vec::new(), Effects::default());
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        for field in request.fields() {
+            let value = hash.fields_at(now_ms).get(field);
+            said.push(value.map_or(Reply::Null, Reply::bulk_owned));
+            if !changes(&hash, field) {
+                continue;
+            }
+            match request.lifetime {
+                Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
+                _ => {
+                    hash.set_expiry(field, None);
+                    effects.taken = true;
+                }
+            }
+        }
+    }
+    tell(context, key, &effects);
+    Ok(Reply::Array(said))
+}
+
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
+pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let command = match context.since(version::SECOND) {
+        true => Command::Set,
+        false => Command::SetV1,
+    };
+    let request = Request::parse(args, 2, command, now_ms)?;
+    let hash = context.peek::<Hash>(key)?;
+    let fields = hash.map(|hash| hash.fields_at(now_ms));
+    let is_there = |field| fields.is_some_and(|fields| fields.get(field).is_some());
+    let is_refused = match request.condition {
+        Some(Condition::KeyMisses) => request.fields().any(is_there),
+        Some(Condition::Present) => !request.fields().all(is_there),
+        _ => false,
+    };
+    if is_refused || request.key_exists == Some(hash.is_none()) {
+        return Ok(Reply::Int(0));
+    }
+    let limits = context.catalog.encodings();
+    let mut effects = Effects::default();
+    let mut hash = context.change_or_create(key, Hash::default)?;
+    for (field, value) in request.pairs() {
+        hash.settle(field, now_ms);
+        hash.insert(field, value, limits);
+        match request.lifetime {
+            Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
+            Lifetime::Kept => {}
+            Lifetime::Usual | Lifetime::Never => hash.set_expiry(field, None),
+        }
+    }
+    drop(hash);
+    tell(context, key, &effects);
+    Ok(Reply::Int(1))
+}
+
+/// `HGETDEL key FIELDS count field ..`
+pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let hash = context.peek::<Hash>(key)?;
+    let request = Request::only_fields(args)?;
+    // A field that is named twice is there once.
+    let mut said = Vec::new();
+    let is_there = |hash: &Hash| {
+        let fields = hash.fields_at(now_ms);
+        request.fields().any(|field| fields.get(field).is_some())
+    };
+    if !hash.is_some_and(is_there) {
+        return Ok(values(None, &request, now_ms));
+    }
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        for field in request.fields() {
+            let value = hash.fields_at(now_ms).get(field);
+            said.push(value.map_or(Reply::Null, Reply::bulk_owned));
+            hash.remove(field);
+        }
+    }
+    context.remove_if_empty(key);
+    Ok(Reply::Array(said))
+}
+
+/// Takes fields out that have expired, some at a time, and the hash with the last one. Answers how many
+/// there were.
+pub(in crate::command) fn remove_expired(
+    context: &mut Context<'_>,
+    key: &[u8],
+) -> Result<usize, Error> {
+    let now_ms = context.now_ms;
+    let due = context.peek::<Hash>(key)?.map(|hash| {
+        let due = hash.due(now_ms).take(EXPIRE_LOOKS);
+        due.map(<[u8]>::to_vec).collect::<Vec<_>>()
+    });
+    let due = due.unwrap_or_default();
+    if due.is_empty() {
+        return Ok(0);
+    }
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        for field in &due {
+            hash.remove(field);
+        }
+    }
+    context.database().count_expired_fields(due.len());
+    let mut gate = context.gate();
+    gate.note_besides(key, EXPIRED);
+    gate.await_fields(key, false);
+    context.remove_if_empty(key);
+    Ok(due.len())
+}
+
+/// What Redis calls it when fields have expired.
+const EXPIRED: &str = "hexpired";

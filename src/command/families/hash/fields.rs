@@ -1,0 +1,159 @@
+//! Fields one by one.
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::{Extended, Fields, Hash, Kind};
+
+/// The fields of the hash at argument 1 that are there now, for a read.
+#[inline]
+pub(super) fn fields<'c>(
+    context: &'c Context<'_>,
+    args: Args<'_>,
+) -> Result<Option<Fields<'c>>, Error> {
+    let hash = context.read::<Hash>(args.get(1))?;
+    Ok(hash.map(|hash| hash.fields_at(context.now_ms)))
+}
+
+pub(super) fn hset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    set(context, args, "hset").map(Reply::count)
+}
+
+pub(super) fn hmset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    set(context, args, "hmset").map(|_| Reply::Ok)
+}
+
+/// Sets pairs of field and value; answers how many fields are new.
+#[inline]
+fn set(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize, Error> {
+    if !args.len().is_multiple_of(2) {
+        return Err(Error::arity(name));
+    }
+    let (limits, now_ms) = (context.catalog.encodings(), context.now_ms);
+    let set = |hash: &mut Hash, at: usize| {
+        let field = args.get(at);
+        hash.settle(field, now_ms);
+        let is_new = hash.insert(field, args.get(at + 1), limits);
+        hash.set_expiry(field, None);
+        is_new
+    };
+    let fill = |hash: &mut Hash| {
+        let fields = (2..args.len()).step_by(2);
+        fields.filter(|at| set(hash, *at)).count()
+    };
+    let key = args.get(1);
+    if let Some(mut hash) = context.change::<Hash>(key)? {
+        return Ok(fill(&mut hash));
+    }
+    let mut hash = Hash::default();
+    let added = fill(&mut hash);
+    context.set(key, hash.into_value(), 0);
+    Ok(added)
+}
+
+pub(super) fn hsetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, field) = (args.get(1), args.get(2));
+    let now_ms = context.now_ms;
+    if let Some(hash) = context.peek::<Hash>(key)?
+        && hash.fields_at(now_ms).get(field).is_some()
+    {
+        return Ok(Reply::Int(0));
+    }
+    let limits = context.catalog.encodings();
+    let mut hash = context.change_or_create(key, Hash::default)?;
+    hash.settle(field, now_ms);
+    hash.insert(field, args.get(3), limits);
+    Ok(Reply::Int(1))
+}
+
+pub(super) fn hget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let fields = fields(context, args)?;
+    let value = fields.and_then(|fields| fields.get(args.get(2)));
+    Ok(value.map_or(Reply::Null, Reply::bulk))
+}
+
+pub(super) fn hmget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let fields = fields(context, args)?;
+    let value = |field| fields.and_then(|fields| fields.get(field));
+    let values = args
+        .iter_from(2)
+        .map(|field| value(field).map_or(Reply::Null, Reply::bulk));
+    Ok(Reply::Array(values.collect()))
+}
+
+pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let Some(entry) = context.entry_mut(key) else {
+        return Ok(Reply::Int(0));
+    };
+    let hash = entry.read::<Hash>().ok_or(Error::WRONG_TYPE)?;
+    let fields = hash.fields_at(now_ms);
+    if !args.iter_from(2).any(|field| fields.get(field).is_some()) {
+        return Ok(Reply::Int(0));
+    }
+    let mut hash = entry.change::<Hash>().ok_or(Error::WRONG_TYPE)?;
+    let removed = args.iter_from(2).filter(|field| {
+        hash.settle(field, now_ms);
+        hash.remove(field)
+    });
+    let removed = removed.count();
+    let is_empty = hash.is_empty();
+    drop(hash);
+    if is_empty {
+        context.remove(key);
+    }
+    Ok(Reply::count(removed))
+}
+
+pub(super) fn hexists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let fields = fields(context, args)?;
+    let value = fields.and_then(|fields| fields.get(args.get(2)));
+    Ok(Reply::flag(value.is_some()))
+}
+
+pub(super) fn hstrlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let fields = fields(context, args)?;
+    let value = fields.and_then(|fields| fields.get(args.get(2)));
+    Ok(Reply::count(value.map_or(0, <[u8]>::len)))
+}
+
+pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let by = integer(args.get(3))?;
+    let (key, field) = (args.get(1), args.get(2));
+    let now_ms = context.now_ms;
+    let hash = context.peek::<Hash>(key)?;
+    let before = match hash.and_then(|hash| hash.fields_at(now_ms).get(field)) {
+        Some(value) => parse_int(value).ok_or(Error::fixed("ERR hash value is not an integer"))?,
+        None => 0,
+    };
+    let after = before.checked_add(by).ok_or(Error::OVERFLOW)?;
+    let limits = context.catalog.encodings();
+    let mut hash = context.change_or_create(key, Hash::default)?;
+    hash.settle(field, now_ms);
+    hash.insert(field, after.to_string().as_bytes(), limits);
+    Ok(Reply::Int(after))
+}
+
+pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let by = Extended::parse(args.get(3)).ok_or(Error::NOT_FLOAT)?;
+    if !by.is_finite() {
+        return Err(Error::fixed("ERR value is NaN or Infinity"));
+    }
+    let (key, field) = (args.get(1), args.get(2));
+    let now_ms = context.now_ms;
+    let fields = context.peek::<Hash>(key)?;
+    let fields = fields.map(|hash| hash.fields_at(now_ms));
+    let before = fields.and_then(|fields| fields.get(field)).unwrap_or(b"0");
+    let after = Extended::parse(before)
+        .ok_or(Error::fixed("ERR hash value is not a float"))?
+        .plus(by)
+        .filter(|sum| sum.is_finite())
+        .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
+        .print();
+    let limits = context.catalog.encodings();
+    let mut hash = context.change_or_create(key, Hash::default)?;
+    hash.settle(field, now_ms);
+    hash.insert(field, after.as_bytes(), limits);
+    Ok(Reply::bulk_owned(after))
+}

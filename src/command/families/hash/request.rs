@@ -1,0 +1,233 @@
+//! What the commands on expiring fields ask for.
+
+use crate::command::expiry::{self, Unit};
+use crate::resp::{Args, Error, parse_int};
+
+/// The latest time at which a field may expire, as in Redis: 46 bits of ms.
+const AT_MS_MAX: u64 = (1 << 46) - 1;
+
+/// When a field may be given another time, or be set at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// By the time that it has.
+    Expiry(expiry::Condition),
+    /// None of the fields is there.
+    KeyMisses,
+    /// All of them are.
+    Present,
+}
+
+/// What becomes of a field's time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    /// What the command does by itself.
+    Usual,
+    /// It expires at this Unix time in ms, which may have passed.
+    Until(u64),
+    Never,
+    /// It stays.
+    Kept,
+}
+
+/// Which options a command takes besides `FIELDS`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Command {
+    Expire,
+    Get,
+    Set,
+    /// `HSETEX` at cluster version 1, without `NX` and `XX`.
+    SetV1,
+}
+
+impl Command {
+    fn sets(self) -> bool {
+        matches!(self, Command::Set | Command::SetV1)
+    }
+}
+
+/// Fields, each an argument alone or with its value, and options before or behind them.
+pub(super) struct Request<'a> {
+    args: Args<'a>,
+    first: usize,
+    count: usize,
+    /// Arguments of each field.
+    step: usize,
+    pub condition: Option<Condition>,
+    /// `NX`, `XX`: whether the key has to exist.
+    pub key_exists: Option<bool>,
+    pub lifetime: Lifetime,
+}
+
+impl<'a> Request<'a> {
+    /// `[option ..] FIELDS count field ..`, in any order, from argument `at` on.
+    pub fn parse(
+        args: Args<'a>,
+        mut at: usize,
+        command: Command,
+        now_ms: u64,
+    ) -> Result<Request<'a>, Error> {
+        let mut request = Request {
+            args,
+            first: 0,
+            count: 0,
+            step: if command.sets() { 2 } else { 1 },
+            condition: None,
+            key_exists: None,
+            lifetime: Lifetime::Usual,
+        };
+        while at < args.len() {
+            if args.is(at, "fields") {
+                request.take_fields(at, command)?;
+                at = request.first + request.count * request.step;
+            } else if let Some(condition) = condition(args.get(at), command) {
+                request.set_condition(condition, command)?;
+                at += 1;
+            } else if command == Command::Set && (args.is(at, "nx") || args.is(at, "xx")) {
+                let exists = args.is(at, "xx");
+                if request.key_exists.replace(exists) == Some(!exists) {
+                    return Err(Error::SYNTAX);
+                }
+                at += 1;
+            } else {
+                at = request.take_lifetime(at, command, now_ms)?;
+            }
+        }
+        match request.count {
+            0 => Err(Error::fixed("ERR missing FIELDS argument")),
+            _ => Ok(request),
+        }
+    }
+
+    /// `FIELDS count field ..` alone, from argument 2 on.
+    pub fn only_fields(args: Args<'a>) -> Result<Request<'a>, Error> {
+        if !args.is(2, "fields") {
+            return Err(Error::fixed(
+                "ERR Mandatory argument FIELDS is missing or not at the right position",
+            ));
+        }
+        let count = count(args.get(3)).ok_or(Error::fixed(
+            "ERR Number of fields must be a positive integer",
+        ))?;
+        if count != args.len() - 4 {
+            return Err(Error::fixed(
+                "ERR The `numfields` parameter must match the number of arguments",
+            ));
+        }
+        Ok(Request {
+            args,
+            first: 4,
+            count,
+            step: 1,
+            condition: None,
+            key_exists: None,
+            lifetime: Lifetime::Usual,
+        })
+    }
+
+    pub fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        let (args, first, step) = (self.args, self.first, self.step);
+        (0..self.count).map(move |number| args.get(first + number * step))
+    }
+
+    /// Fields with their values.
+    pub fn pairs(&self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let (args, first, step) = (self.args, self.first, self.step);
+        (0..self.count).map(move |number| {
+            let at = first + number * step;
+            (args.get(at), args.get(at + 1))
+        })
+    }
+
+    fn take_fields(&mut self, at: usize, command: Command) -> Result<(), Error> {
+        if self.count > 0 {
+            let text = "ERR FIELDS keyword specified multiple times";
+            return Err(Error::fixed(text));
+        }
+        let count = self.args.at(at + 1).and_then(count);
+        self.count = count.ok_or(Error::fixed(match command {
+            Command::Expire => "ERR Parameter `numFields` should be greater than 0",
+            _ => "ERR invalid number of fields",
+        }))?;
+        self.first = at + 2;
+        match self.count > (self.args.len() - self.first) / self.step {
+            true => Err(Error::fixed("ERR wrong number of arguments")),
+            false => Ok(()),
+        }
+    }
+
+    fn set_condition(&mut self, condition: Condition, command: Command) -> Result<(), Error> {
+        let text = match command {
+            // The same twice says nothing else.
+            Command::Expire if self.condition.is_none_or(|before| before == condition) => "",
+            Command::Expire => "ERR Multiple condition flags specified",
+            _ if self.condition.is_none() => "",
+            _ => "ERR Only one of FXX or FNX arguments can be specified",
+        };
+        self.condition = Some(condition);
+        match text {
+            "" => Ok(()),
+            text => Err(Error::fixed(text)),
+        }
+    }
+
+    /// An option that says what becomes of the fields' time. Answers where the next one begins.
+    fn take_lifetime(&mut self, at: usize, command: Command, now_ms: u64) -> Result<usize, Error> {
+        let word = self.args.get(at);
+        let unit = Unit::of_option(word).filter(|_| command != Command::Expire);
+        let plain = match command {
+            Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(Lifetime::Never),
+            _ if command.sets() && word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Kept),
+            _ => None,
+        };
+        if unit.is_none() && plain.is_none() {
+            let text = format!("ERR unknown argument: {}", word.escape_ascii());
+            return Err(Error::new(text));
+        }
+        if self.lifetime != Lifetime::Usual {
+            return Err(Error::fixed(match command {
+                Command::Set | Command::SetV1 => {
+                    "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
+                }
+                _ => "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
+            }));
+        }
+        let Some(unit) = unit else {
+            self.lifetime = plain.unwrap_or(Lifetime::Usual);
+            return Ok(at + 1);
+        };
+        let time = self.args.at(at + 1);
+        let time = time.ok_or(Error::fixed("ERR missing expire time"))?;
+        let name = if command.sets() { "hsetex" } else { "hgetex" };
+        self.lifetime = Lifetime::Until(until(time, unit, now_ms, name)?);
+        Ok(at + 2)
+    }
+}
+
+/// The Unix time in ms that an argument of `command` stands for.
+///
+/// # Errors
+/// Redis' when it is no number, below zero or too late.
+pub(super) fn until(time: &[u8], unit: Unit, now_ms: u64, command: &str) -> Result<u64, Error> {
+    let time = parse_int(time).ok_or(Error::NOT_INTEGER)?;
+    if time < 0 {
+        return Err(Error::fixed("ERR invalid expire time, must be >= 0"));
+    }
+    let at_ms = unit.resolve(time, now_ms).map(|at_ms| at_ms as u64);
+    let at_ms = at_ms.filter(|at_ms| *at_ms <= AT_MS_MAX);
+    at_ms.ok_or_else(|| expiry::invalid_time(command))
+}
+
+fn count(argument: &[u8]) -> Option<usize> {
+    let count = usize::try_from(parse_int(argument)?).ok()?;
+    (count > 0).then_some(count)
+}
+
+fn condition(word: &[u8], command: Command) -> Option<Condition> {
+    let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
+    match command {
+        Command::Expire => expiry::Condition::of_option(word).map(Condition::Expiry),
+        _ if command.sets() && is(b"fnx") => Some(Condition::KeyMisses),
+        _ if command.sets() && is(b"fxx") => Some(Condition::Present),
+        _ => None,
+    }
+}

@@ -1,0 +1,318 @@
+//! `DUMP` and `RESTORE`, in Redis' own format (`rdb/`): what one of the two servers gives, the other takes.
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::expiry::invalid_time;
+use crate::command::mutation;
+use crate::command::spec::Outcome;
+use crate::legacy;
+use crate::limits::EXPIRY_MS_MAX;
+use crate::rdb::{Form, read_value_under, seal, unseal, version_of, why_not_own, write_value};
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::{ImageReader, Value, ValueRef};
+
+use super::super::stream;
+
+const BAD_FOOTER: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
+const BAD_FORMAT: Error = Error::fixed("ERR Bad data format");
+
+pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let entry = context.entry(args.get(1));
+    Ok(entry.map_or(Reply::Null, |entry| {
+        Reply::bulk_owned(dumped(entry.value()))
+    }))
+}
+
+/// A value as `DUMP` gives it.
+pub fn dumped(value: ValueRef<'_>) -> Vec<u8> {
+    dumped_as(value, Form::Plain)
+}
+
+/// The same in another form.
+pub fn dumped_as(value: ValueRef<'_>, form: Form) -> Vec<u8> {
+    let mut dump = Vec::new();
+    write_value(value, form, &mut dump);
+    let version = version_of(&dump);
+    seal(&mut dump, version);
+    dump
+}
+
+fn undump(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
+    let (content, dialect) = unseal(dump).ok_or(BAD_FOOTER)?;
+    let limits = context.catalog.encodings();
+    let value = read_value_under(content, dialect, limits, stream::rules(context));
+    value.ok_or_else(|| match why_not_own(content) {
+        Some(why) => Error::new(format!("ERR {why}")),
+        None => BAD_FORMAT,
+    })
+}
+
+fn undump_legacy(dump: &[u8]) -> Result<Value, Error> {
+    let image = legacy::dump::unseal(dump).ok_or(BAD_FOOTER)?;
+    if !legacy::dump::has_known_type(image) {
+        return Err(BAD_FORMAT);
+    }
+    let mut reader = ImageReader::new(image);
+    let value = Value::read_image(&mut reader).ok();
+    let is_whole = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
+    value.filter(is_whole).ok_or(BAD_FORMAT)
+}
+
+/// As [`mutation::write`] for a client's `RESTORE`, with a legacy payload converted to RDB.
+///
+/// The handler cannot accept such a payload instead: release 1286908 logged and rejected it, so its
+/// entries, and its nodes during a rolling upgrade, would get another result.
+#[cold]
+pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
+    let Some(Ok(value)) = args.at(3).map(undump_legacy) else {
+        return mutation::write(out, id, slot, db, args);
+    };
+    let payload = dumped(value.view());
+    let mut arguments: Vec<&[u8]> = args.iter_from(1).collect();
+    arguments[2] = &payload;
+    mutation::write_slices(out, id, slot, db, &arguments);
+}
+
+struct Options {
+    replace: bool,
+    is_absolute: bool,
+}
+
+impl Options {
+    fn parse(args: Args<'_>) -> Result<Options, Error> {
+        let mut options = Options {
+            replace: false,
+            is_absolute: false,
+        };
+        let (mut has_idle_time, mut has_frequency) = (false, false);
+        let mut at = 4;
+        while at < args.len() {
+            // What describes accesses is checked and not kept.
+            let value = args.at(at + 1);
+            if args.is(at, "replace") {
+                options.replace = true;
+            } else if args.is(at, "absttl") {
+                options.is_absolute = true;
+            } else if let Some(value) = value.filter(|_| args.is(at, "idletime") && !has_frequency)
+            {
+                if parse_int(value).ok_or(Error::NOT_INTEGER)? < 0 {
+                    return Err(Error::fixed("ERR Invalid IDLETIME value, must be >= 0"));
+                }
+                has_idle_time = true;
+                at += 1;
+            } else if let Some(value) = value.filter(|_| args.is(at, "freq") && !has_idle_time) {
+                let frequency = parse_int(value).ok_or(Error::NOT_INTEGER)?;
+                if !(0..=255).contains(&frequency) {
+                    return Err(Error::fixed(
+                        "ERR Invalid FREQ value, must be >= 0 and <= 255",
+                    ));
+                }
+                has_frequency = true;
+                at += 1;
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    let options = Options::parse(args)?;
+    if !options.replace && context.peek_entry(key).is_some() {
+        return Err(Error::fixed("BUSYKEY Target key name already exists."));
+    }
+    let ttl_ms = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
+    let ttl_ms =
+        u64::try_from(ttl_ms).map_err(|_| Error::fixed("ERR Invalid TTL value, must be >= 0"))?;
+    let value = match context.is_legacy {
+        true => undump_legacy(args.get(3))?,
+        false => undump(args.get(3), context)?,
+    };
+    let expires_at_ms = match ttl_ms {
+        0 => 0,
+        _ if options.is_absolute => ttl_ms,
+        _ => context.now_ms.saturating_add(ttl_ms),
+    };
+    if context.since(version::SECOND) {
+        if expires_at_ms > EXPIRY_MS_MAX {
+            return Err(invalid_time("restore"));
+        }
+        if has_overflowing_field(&value) {
+            return Err(BAD_FORMAT);
+        }
+    }
+    if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
+        context.remove(key);
+    } else {
+        context.set(key, value, expires_at_ms);
+    }
+    Ok(Reply::Ok)
+}
+
+/// Whether it is a hash with a field that expires after [`EXPIRY_MS_MAX`].
+fn has_overflowing_field(value: &Value) -> bool {
+    matches!(value, Value::Hash(hash) if hash.last_expiry_ms() > Some(EXPIRY_MS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::context::Rng;
+    use crate::command::golden::Scene;
+    use crate::command::golden::grammar::with_args;
+
+    fn run(scene: &mut Scene, words: &[&[u8]]) -> Vec<u8> {
+        with_args(words, |args| scene.run(args))
+    }
+
+    #[test]
+    fn a_dump_is_restored_and_a_damaged_one_refused() {
+        let mut scene = Scene::new();
+        scene.run_line("SET k \"some text\"");
+        let reply = scene.run_line("DUMP k");
+        let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
+        let dump = &reply[start..reply.len() - 2];
+        assert_eq!(
+            run(&mut scene, &[b"restore", b"copy", b"0", dump]),
+            b"+OK\r\n"
+        );
+        assert_eq!(scene.run_line("GET copy"), b"$9\r\nsome text\r\n");
+        assert_eq!(
+            run(&mut scene, &[b"restore", b"copy", b"0", dump]),
+            b"-BUSYKEY Target key name already exists.\r\n"
+        );
+        assert_eq!(
+            run(
+                &mut scene,
+                &[b"restore", b"copy", b"5000", dump, b"replace"]
+            ),
+            b"+OK\r\n"
+        );
+        assert_eq!(scene.run_line("PTTL copy"), b":5000\r\n");
+        assert_eq!(
+            run(
+                &mut scene,
+                &[b"restore", b"copy", b"1", dump, b"replace", b"absttl"]
+            ),
+            b"+OK\r\n"
+        );
+        assert_eq!(scene.run_line("EXISTS copy"), b":0\r\n");
+        for at in 0..dump.len() {
+            let mut damaged = dump.to_vec();
+            damaged[at] ^= 1;
+            let reply = run(&mut scene, &[b"restore", b"bad", b"0", &damaged]);
+            assert_eq!(
+                reply,
+                b"-ERR DUMP payload version or checksum are wrong\r\n"
+            );
+            let reply = run(&mut scene, &[b"restore", b"bad", b"0", &dump[..at]]);
+            assert_eq!(
+                reply,
+                b"-ERR DUMP payload version or checksum are wrong\r\n"
+            );
+        }
+    }
+
+    /// Values of every kind and small form, made by commands.
+    const MAKERS: [&str; 9] = [
+        "SET k 12345",
+        "SETRANGE k 30 tail",
+        "RPUSH k a 1 b \"\" a",
+        "SADD k 1 2 3",
+        "SADD k a b longer-than-what-fits-in-place",
+        "HSET k f 1 g \"\" h text",
+        "ZADD k 1 a 2.5 b -inf c",
+        "ZADD k 0 a 0 b",
+        "XADD k 5-1 field value other 1",
+    ];
+
+    #[test]
+    fn every_kind_is_dumped_and_restored_as_it_was() {
+        for maker in MAKERS {
+            let mut scene = Scene::new();
+            scene.run_line(maker);
+            let dump = dump_of(&mut scene);
+            let kind = scene.run_line("TYPE k");
+            scene.run_line("DEL k");
+            assert_eq!(
+                run(&mut scene, &[b"restore", b"k", b"0", &dump]),
+                b"+OK\r\n"
+            );
+            assert_eq!(scene.run_line("TYPE k"), kind);
+            assert_eq!(dump_of(&mut scene), dump, "{maker}");
+        }
+    }
+
+    #[test]
+    fn what_is_forged_with_a_right_checksum_does_no_harm() {
+        let mut rng = Rng::new(7);
+        for round in 0..4000 {
+            let mut scene = Scene::new();
+            scene.run_line(MAKERS[round % MAKERS.len()]);
+            let mut dump = dump_of(&mut scene);
+            dump.truncate(dump.len() - 10);
+            for _ in 0..1 + rng.below(3) {
+                let at = rng.below(dump.len());
+                match rng.below(3) {
+                    0 => dump[at] ^= 1 << rng.below(8),
+                    1 => dump[at] = rng.number() as u8,
+                    _ => dump.truncate(at + 1),
+                }
+            }
+            seal(&mut dump, 9);
+            let reply = run(&mut scene, &[b"restore", b"k", b"0", &dump, b"replace"]);
+            if reply == b"+OK\r\n" {
+                use_every_way(&mut scene);
+            } else {
+                assert_eq!(reply, b"-ERR Bad data format\r\n", "round {round}");
+            }
+        }
+    }
+
+    fn dump_of(scene: &mut Scene) -> Vec<u8> {
+        let reply = scene.run_line("DUMP k");
+        let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
+        reply[start..reply.len() - 2].to_vec()
+    }
+
+    /// Commands of every kind; those of other kinds are refused.
+    fn use_every_way(scene: &mut Scene) {
+        for line in [
+            "GET k",
+            "LRANGE k 0 -1",
+            "SMEMBERS k",
+            "HGETALL k",
+            "ZRANGE k 0 -1 WITHSCORES",
+            "ZRANK k a",
+            "SORT k ALPHA",
+            "LPUSH k x",
+            "SADD k x",
+            "SREM k a 1",
+            "HSET k x y",
+            "HDEL k f",
+            "ZADD k 5 x 6 a",
+            "ZINCRBY k 1 b",
+            "ZREM k c",
+            "RPOP k",
+            "SPOP k 2",
+            "ZPOPMIN k 2",
+            "XADD k * field x other y",
+            "XADD k MAXLEN 1 * field x",
+            "XREVRANGE k + -",
+            "XDEL k 5-1",
+            "APPEND k x",
+            "TYPE k",
+            "OBJECT ENCODING k",
+        ] {
+            scene.run_line(line);
+        }
+        if scene.run_line("EXISTS k") == b":1\r\n" {
+            let dump = dump_of(scene);
+            let reply = run(scene, &[b"restore", b"k", b"0", &dump, b"replace"]);
+            assert_eq!(reply, b"+OK\r\n");
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! `SORT` and `SORT_RO`.
+//!
+//! Patterns of `BY` and `GET` name keys that nobody can know before the elements are read. Where a hash
+//! tag shows that all of them lie in the slot of what is sorted, that key's shard runs the command;
+//! else one shard does with every shard's keyspace at hand ([`Reach`]).
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::spec::{Outcome, Reach};
+use crate::resp::{Args, Error, Reply, parse_double, parse_int};
+use crate::slot::slot_of;
+use crate::value::{Kind, List, Member, ValueRef};
+
+/// What is known of an element in its sorting.
+struct Item<'v> {
+    element: Cow<'v, [u8]>,
+    score: f64,
+    /// What it is compared by as text, when not by itself; `None` where the pattern led nowhere.
+    text: Option<Cow<'v, [u8]>>,
+}
+
+struct Options<'a> {
+    descending: bool,
+    alpha: bool,
+    first: i64,
+    /// Negative: all.
+    count: i64,
+    by: Option<&'a [u8]>,
+    gets: Vec<&'a [u8]>,
+    store: Option<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(args: Args<'a>, may_store: bool) -> Result<Options<'a>, Error> {
+        let mut options = Options {
+            descending: false,
+            alpha: false,
+            first: 0,
+            count: -1,
+            by: None,
+            gets: Vec::new(),
+            store: None,
+        };
+        let mut at = 2;
+        while at < args.len() {
+            let value = args.at(at + 1);
+            if args.is(at, "asc") {
+                options.descending = false;
+            } else if args.is(at, "desc") {
+                options.descending = true;
+            } else if args.is(at, "alpha") {
+                options.alpha = true;
+            } else if args.is(at, "limit") && at + 2 < args.len() {
+                options.first = parse_int(args.get(at + 1)).ok_or(Error::NOT_INTEGER)?;
+                options.count = parse_int(args.get(at + 2)).ok_or(Error::NOT_INTEGER)?;
+                at += 2;
+            } else if let Some(value) = value.filter(|_| may_store && args.is(at, "store")) {
+                options.store = Some(value);
+                at += 1;
+            } else if let Some(value) = value.filter(|_| args.is(at, "by")) {
+                options.by = Some(value);
+                at += 1;
+            } else if let Some(value) = value.filter(|_| args.is(at, "get")) {
+                options.gets.push(value);
+                at += 1;
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// Which of `length` elements are wanted.
+    fn range(&self, length: usize) -> Range<usize> {
+        let first = usize::try_from(self.first.max(0)).unwrap_or(usize::MAX);
+        let start = first.min(length);
+        let count = usize::try_from(self.count).unwrap_or(length);
+        start..start.saturating_add(count).min(length)
+    }
+}
+
+/// Positions of the keys: the source, and what `STORE` names last. Patterns lead to others.
+pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+    if args.len() < 2 {
+        return Reach::Named;
+    }
+    found.push(1);
+    let (mut at, mut store) = (2, None);
+    let mut reach = Reach::Named;
+    while at < args.len() {
+        if args.is(at, "limit") {
+            at += 2;
+        } else if args.is(at, "get") || args.is(at, "by") {
+            at += 1;
+            reach = reach.max(args.at(at).map_or(reach, |by| reach_of(by, args.get(1))));
+        } else if args.is(at, "store") && at + 1 < args.len() {
+            store = Some(at + 1);
+            at += 1;
+        }
+        at += 1;
+    }
+    found.extend(store);
+    reach
+}
+
+/// As [`positions`], for `SORT_RO`, which stores nothing.
+pub(super) fn position(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+    let reach = positions(args, found);
+    found.truncate(1);
+    reach
+}
+
+/// Where the keys lie that `pattern` leads to for the elements of `key`.
+fn reach_of(pattern: &[u8], key: &[u8]) -> Reach {
+    let Some(star) = memchr::memchr(b'*', pattern) else {
+        return Reach::Named;
+    };
+    // A tag before the star is theirs whatever an element holds.
+    let before = &pattern[..star];
+    let open = memchr::memchr(b'{', before);
+    let tag = open.and_then(|open| memchr::memchr(b'}', &before[open + 1..]));
+    match tag {
+        Some(1..) if slot_of(before) == slot_of(key) => Reach::Slot,
+        _ => Reach::All,
+    }
+}
+
+pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let options = Options::parse(args, true)?;
+    let Some(destination) = options.store else {
+        return Ok(Reply::Array(sorted(context, args.get(1), &options)?));
+    };
+    if context.is_legacy
+        && (options.by.is_some_and(|by| by.contains(&b'*'))
+            || options.gets.iter().any(|get| *get != b"#"))
+    {
+        return Err(Error::fixed(
+            "ERR SORT cannot STORE with BY or GET patterns",
+        ));
+    }
+    let mut list = List::default();
+    for reply in sorted(context, args.get(1), &options)? {
+        match reply {
+            Reply::Bulk(bytes) => list.push_back(&bytes),
+            Reply::BulkInt(number) => list.push_back(number.to_string().as_bytes()),
+            _ => list.push_back(b""),
+        }
+    }
+    list.settle(context.catalog.encodings());
+    let length = list.len();
+    context.at(destination, |context| {
+        context.store(destination, list.into_value())
+    });
+    Ok(Reply::count(length))
+}
+
+pub(super) fn sort_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let options = Options::parse(args, false)?;
+    Ok(Reply::Array(sorted(context, args.get(1), &options)?))
+}
+
+/// What is answered for the elements at `key`, in order.
+fn sorted<'k>(
+    context: &'k Context<'_>,
+    key: &[u8],
+    options: &Options<'_>,
+) -> Result<Vec<Reply<'k>>, Error> {
+    let value = context.entry(key).map(|entry| entry.value());
+    let mut elements: Vec<Cow<'k, [u8]>> = match value {
+        None => Vec::new(),
+        Some(ValueRef::List(list)) => list.iter().map(Cow::Borrowed).collect(),
+        Some(ValueRef::Set(set)) => set.iter().map(Member::to_bytes).collect(),
+        Some(ValueRef::SortedSet(set)) => {
+            let members = set.range(0, set.len());
+            members.map(|(member, _)| Cow::Borrowed(member)).collect()
+        }
+        Some(_) => return Err(Error::WRONG_TYPE),
+    };
+    let is_set = matches!(value, Some(ValueRef::Set(_)));
+    let is_in_script = context.in_script && context.since(version::SECOND);
+    let needs_order = options.store.is_some() || is_in_script;
+    if is_set && needs_order {
+        // A set has no order of its own that could be stored or computed with: neither as it is, nor among those that
+        // compare alike.
+        elements.sort_unstable();
+    }
+    if options.by.is_some_and(|by| !by.contains(&b'*')) {
+        if options.descending && (!is_set || needs_order) {
+            elements.reverse();
+        }
+    } else {
+        let by = options.by;
+        elements = ordered(context, elements, by, options.alpha, options.descending)?;
+    }
+    let mut replies = Vec::new();
+    for element in &elements[options.range(elements.len())] {
+        if options.gets.is_empty() {
+            replies.push(Reply::Bulk(element.clone()));
+        }
+        for get in &options.gets {
+            replies.push(match look_up(context, get, element) {
+                Some(bytes) => Reply::Bulk(bytes),
+                None => Reply::Null,
+            });
+        }
+    }
+    Ok(replies)
+}
+
+/// The elements in the order of what `by` leads to, or of themselves.
+fn ordered<'k>(
+    context: &'k Context<'_>,
+    elements: Vec<Cow<'k, [u8]>>,
+    by: Option<&[u8]>,
+    alpha: bool,
+    descending: bool,
+) -> Result<Vec<Cow<'k, [u8]>>, Error> {
+    let mut items = Vec::with_capacity(elements.len());
+    for element in elements {
+        let text = match by {
+            Some(by) => look_up(context, by, &element),
+            None => Some(element.clone()),
+        };
+        let score = match &text {
+            Some(text) if !alpha => score_of(text)?,
+            _ => 0.0,
+        };
+        items.push(Item {
+            element,
+            score,
+            text,
+        });
+    }
+    items.sort_by(|a, b| {
+        let ordering = if alpha {
+            a.text.cmp(&b.text)
+        } else {
+            let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
+            by_score.then_with(|| a.element.cmp(&b.element))
+        };
+        if descending {
+            ordering.reverse()
+        } else {
+            ordering
+        }
+    });
+    Ok(items.into_iter().map(|item| item.element).collect())
+}
+
+/// A weight as `strtod` reads it: blanks before it are skipped, and nothing at all is 0.
+fn score_of(text: &[u8]) -> Result<f64, Error> {
+    match text.trim_ascii_start() {
+        [] if text.is_empty() => Ok(0.0),
+        trimmed => parse_double(trimmed)
+            .filter(|score| score.is_finite() || !trimmed.iter().any(u8::is_ascii_digit))
+            .ok_or(Error::fixed(
+                "ERR One or more scores can't be converted into double",
+            )),
+    }
+}
+
+/// What a pattern leads to for `element`: `#` is itself, `prefix*suffix` the string of that key,
+/// `prefix*suffix->field` a field of the hash of that key.
+fn look_up<'k>(
+    context: &'k Context<'_>,
+    pattern: &[u8],
+    element: &Cow<'k, [u8]>,
+) -> Option<Cow<'k, [u8]>> {
+    if pattern == b"#" {
+        return Some(element.clone());
+    }
+    let star = memchr::memchr(b'*', pattern)?;
+    let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len());
+    let suffix = &rest[..arrow.unwrap_or(rest.len())];
+    let entry = context.entry_anywhere(&[prefix, element, suffix].concat())?;
+    match (entry.value(), arrow) {
+        (ValueRef::String(text), None) => Some(text.as_bytes()),
+        (ValueRef::Hash(hash), Some(arrow)) => {
+            let fields = hash.fields_at(context.now_ms);
+            fields.get(&rest[arrow + 2..]).map(Cow::Borrowed)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::Decoder;
+
+    #[test]
+    fn a_tag_in_every_pattern_keeps_a_sort_in_its_slot() {
+        for (line, expected) in [
+            ("SORT a", Reach::Named),
+            ("SORT a BY nosort GET # STORE b", Reach::Named),
+            ("SORT a BY w_*", Reach::All),
+            ("SORT a GET {a}*->field", Reach::Slot),
+            ("SORT {a}x BY {a}w_* GET {a}* STORE b", Reach::Slot),
+            ("SORT_RO {a}x BY {a}w_*", Reach::Slot),
+            ("SORT_RO {a}x BY {a}w_* GET {b}*", Reach::All),
+            // An element may bring a tag of its own.
+            ("SORT {a}x BY *{a}", Reach::All),
+            ("SORT {a}x BY {*}{a}", Reach::All),
+            ("SORT {a}x BY {}{a}*", Reach::All),
+            ("SORT {a}x BY {a*}", Reach::All),
+        ] {
+            let mut decoder = Decoder::default();
+            decoder.decode(format!("{line}\r\n").as_bytes()).unwrap();
+            let args = Args::new(decoder.inline(), decoder.spans());
+            let found = match args.is(0, "sort") {
+                true => positions(args, &mut Vec::new()),
+                false => position(args, &mut Vec::new()),
+            };
+            assert_eq!(found, expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Replies of `LATENCY`: pure functions of what was measured.
+
+use crate::metrics::{CommandStats, LatencyEvent, LatencyEvents, Stages};
+use crate::resp::{Args, Error, Reply};
+
+/// Lines that a graph is high.
+const GRAPH_LINES: u64 = 4;
+
+/// Answers `LATENCY HISTOGRAM [command ..]`: of each command that was called (of all where none
+/// is named; of a container its subcommands too) the calls and the cumulative counts by
+/// microseconds, in Redis' shape.
+pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> Reply<'static> {
+    let asked = |name: &str| {
+        args.len() == 2
+            || args.iter_from(2).any(|word| {
+                let container = name.split('|').next().unwrap_or(name);
+                word.eq_ignore_ascii_case(name.as_bytes())
+                    || word.eq_ignore_ascii_case(container.as_bytes())
+            })
+    };
+    Reply::Map(
+        commands
+            .iter()
+            .filter(|(name, _)| asked(name))
+            .filter_map(|(name, stats)| Some((name, stats.latency.as_ref()?)))
+            .flat_map(|(name, latency)| {
+                let counts = latency
+                    .cumulative()
+                    .into_iter()
+                    .flat_map(|(bound_ns, count)| {
+                        [
+                            Reply::Int((bound_ns / 1000) as i64),
+                            Reply::Int(count as i64),
+                        ]
+                    })
+                    .collect();
+                let of_command = Reply::Map(vec![
+                    Reply::bulk(b"calls"),
+                    Reply::Int(latency.count() as i64),
+                    Reply::bulk(b"histogram_usec"),
+                    Reply::Map(counts),
+                ]);
+                [Reply::bulk(name.as_bytes()), of_command]
+            })
+            .collect(),
+    )
+}
+
+/// Answers `LATENCY STAGES`: of each stage of a write how many batches passed it, and the
+/// nanoseconds of mean, p50, p99, p99.9 and the longest.
+pub fn stages(stages: &Stages) -> Reply<'static> {
+    Reply::Map(
+        stages
+            .iter()
+            .flat_map(|(stage, histogram)| {
+                let fields = [
+                    ("count", histogram.count()),
+                    ("mean_ns", histogram.mean_ns()),
+                    ("p50_ns", histogram.quantile_ns(0.5)),
+                    ("p99_ns", histogram.quantile_ns(0.99)),
+                    ("p99.9_ns", histogram.quantile_ns(0.999)),
+                    ("max_ns", histogram.max_ns()),
+                ];
+                let fields = fields.into_iter().flat_map(|(name, value)| {
+                    [Reply::bulk(name.as_bytes()), Reply::Int(value as i64)]
+                });
+                [
+                    Reply::bulk(stage.name().as_bytes()),
+                    Reply::Map(fields.collect()),
+                ]
+            })
+            .collect(),
+    )
+}
+
+/// Answers `LATENCY LATEST`: of each event its name, the time and latency of the last sample, and the
+/// longest latency.
+pub fn latest(events: &LatencyEvents) -> Reply<'static> {
+    let events = events.iter().filter_map(|event| {
+        let (time_s, ms) = *event.samples.back()?;
+        Some(Reply::Array(vec![
+            Reply::bulk(event.name.as_bytes()),
+            Reply::Int(time_s as i64),
+            Reply::Int(ms as i64),
+            Reply::Int(event.ms_max as i64),
+        ]))
+    });
+    Reply::Array(events.collect())
+}
+
+fn find<'e>(events: &'e LatencyEvents, name: &[u8]) -> Option<&'e LatencyEvent> {
+    events.iter().find(|event| event.name.as_bytes() == name)
+}
+
+/// Answers `LATENCY HISTORY event`: times and latencies, none for an event that never was.
+pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
+    let samples = find(events, name)
+        .into_iter()
+        .flat_map(|event| &event.samples);
+    let pair = |&(time_s, ms): &(u64, u64)| {
+        Reply::Array(vec![Reply::Int(time_s as i64), Reply::Int(ms as i64)])
+    };
+    Reply::Array(samples.map(pair).collect())
+}
+
+/// Answers `LATENCY GRAPH event`: a column for each sample, from the lowest to the highest, and below
+/// it how long ago it was.
+pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> {
+    let Some(event) = find(events, name) else {
+        let name = String::from_utf8_lossy(name);
+        let text = format!("ERR No samples available for event '{name}'");
+        return Reply::Error(Error::new(text));
+    };
+    let latencies = || event.samples.iter().map(|(_, ms)| *ms);
+    let (low, high) = (
+        latencies().min().unwrap_or(0),
+        latencies().max().unwrap_or(0),
+    );
+    let mut text = format!(
+        "{name} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
+        event.ms_max,
+        "-".repeat(80),
+        name = event.name,
+    );
+    // Each line of a column is full, empty, or ends it with one of three marks.
+    let marks = ['_', 'o', '#'];
+    let steps = GRAPH_LINES * marks.len() as u64;
+    for line in (0..GRAPH_LINES).rev() {
+        let below = line * marks.len() as u64;
+        let column = |ms: u64| {
+            let step = ((ms - low) * steps / (high - low).max(1)).min(steps - 1);
+            let above = step.checked_sub(below);
+            above.map_or(' ', |above| *marks.get(above as usize).unwrap_or(&'|'))
+        };
+        text.extend(latencies().map(column));
+        text.push('\n');
+    }
+    let ages: Vec<Vec<char>> = event
+        .samples
+        .iter()
+        .map(|(time_s, _)| age(now_s.saturating_sub(*time_s)).chars().collect())
+        .collect();
+    for line in 0..ages.iter().map(Vec::len).max().unwrap_or(0) {
+        text.push('\n');
+        text.extend(ages.iter().map(|age| age.get(line).unwrap_or(&' ')));
+    }
+    text.push('\n');
+    Reply::Verbatim(text)
+}
+
+/// Seconds as people say them, in the largest unit that fits.
+fn age(seconds: u64) -> String {
+    match seconds {
+        ..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m", seconds / 60),
+        3600..86_400 => format!("{}h", seconds / 3600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::golden::grammar::request;
+    use crate::metrics::{Stage, Stages};
+    use crate::resp::{Protocol, encode};
+
+    fn bytes(reply: &Reply<'_>, protocol: Protocol) -> String {
+        let mut out = Vec::new();
+        encode(reply, protocol, &mut out);
+        String::from_utf8(out).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn histograms_have_redis_shape() {
+        let stats = |latencies: &[u64]| {
+            let mut stats = CommandStats::default();
+            for ns in latencies {
+                stats.latency.get_or_insert_default().record(*ns);
+            }
+            stats
+        };
+        let commands = [
+            ("set", stats(&[12_031])),
+            ("get", CommandStats::default()),
+            ("config|get", stats(&[7_000, 30_000])),
+        ];
+        let ask = |line: &str, protocol| {
+            request(line, |args| bytes(&histogram(args, &commands), protocol))
+        };
+        assert_eq!(
+            ask("latency histogram SET", Protocol::Resp2),
+            "*2 $3 set *4 $5 calls :1 $14 histogram_usec *2 :16 :1 "
+        );
+        assert_eq!(
+            ask("latency histogram config", Protocol::Resp3),
+            "%1 $10 config|get %2 $5 calls :2 $14 histogram_usec %2 :8 :1 :32 :2 "
+        );
+        assert_eq!(ask("latency histogram get nosuch", Protocol::Resp2), "*0 ");
+        assert!(ask("latency histogram", Protocol::Resp3).starts_with("%2 "));
+    }
+
+    #[test]
+    fn a_graph_has_a_column_for_each_second() {
+        let mut events = LatencyEvents::default();
+        for (time_s, ms) in [(940, 34), (998, 50), (1000, 31)] {
+            events.note("command", time_s, ms);
+        }
+        let Reply::Verbatim(text) = graph(&events, b"command", 1000) else {
+            panic!("no graph")
+        };
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(
+            lines[0],
+            "command - high 50 ms, low 31 ms (all time high 50 ms)"
+        );
+        assert_eq!(lines[2..], [" # ", " | ", " | ", "o|_", "", "120", "mss"]);
+        assert!(matches!(graph(&events, b"fork", 1000), Reply::Error(_)));
+    }
+
+    #[test]
+    fn stages_are_maps() {
+        let mut measured = Stages::default();
+        measured.record(Stage::Queue, 1_000);
+        let text = bytes(&stages(&measured), Protocol::Resp3);
+        assert!(
+            text.starts_with("%6 $5 queue %6 $5 count :1 $7 mean_ns :1000 "),
+            "{text}"
+        );
+    }
+}

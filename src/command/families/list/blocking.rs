@@ -1,0 +1,76 @@
+//! Commands that wait for an element where there is none. What waits is said in `blocking.rs`:
+//! the handlers do what can be done now.
+
+use crate::command::blocking::{Waits, seconds};
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Reply};
+use crate::value::ValueRef;
+
+use super::ends::{self, End};
+
+/// The timeout is the last argument.
+pub(super) const TIMEOUT_LAST: Waits = Waits {
+    timeout_ms: |args| seconds(args.get(args.len() - 1), 0).ok(),
+    keys: usize::MAX,
+    serves: |value, _| match value {
+        Some(ValueRef::List(list)) => list.len(),
+        _ => 0,
+    },
+    line: |_| Vec::new(),
+    marks: false,
+    again: None,
+    group_reader: None,
+};
+
+/// The timeout is the first argument.
+pub(super) const TIMEOUT_FIRST: Waits = Waits {
+    timeout_ms: |args| seconds(args.get(1), 0).ok(),
+    ..TIMEOUT_LAST
+};
+
+/// The list that elements go to is not waited for.
+pub(super) const FOR_SOURCE: Waits = Waits {
+    keys: 1,
+    ..TIMEOUT_LAST
+};
+
+pub(super) fn blpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    pop(context, args, End::Left)
+}
+
+pub(super) fn brpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    pop(context, args, End::Right)
+}
+
+/// One element of the first list that is there.
+fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
+    let last = args.len() - 1;
+    seconds(args.get(last), context.now_ms)?;
+    for key in args.iter_from(1).take(last - 1) {
+        if let Some(text) = ends::take_one(context, key, end)? {
+            return Ok(Reply::Array(vec![
+                Reply::bulk_owned(key),
+                ends::owned(text),
+            ]));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+pub(super) fn blmove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let from = End::parse(args.get(3))?;
+    let to = End::parse(args.get(4))?;
+    seconds(args.get(5), context.now_ms)?;
+    ends::transfer(context, args, from, to)
+}
+
+pub(super) fn brpoplpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    seconds(args.get(3), context.now_ms)?;
+    ends::transfer(context, args, End::Right, End::Left)
+}
+
+pub(super) fn blmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    seconds(args.get(1), context.now_ms)?;
+    ends::lmpop(context, args.skip(1))
+}

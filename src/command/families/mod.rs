@@ -1,0 +1,36 @@
+//! The command families: each has the specs of its commands (`SPECS`) and the handlers of those that act on keys.
+//!
+//! The table (`command/table.rs`) lists the families, and the runner calls their handlers; a family knows neither.
+//! To add a command, add its spec and handler to its family, with an unused id from the family's range.
+
+// Data types.
+pub(super) mod bitmap;
+pub(super) mod geo;
+pub(super) mod hash;
+pub(super) mod hll;
+pub(super) mod keys;
+pub(super) mod list;
+pub(super) mod set;
+pub(super) mod stream;
+pub(super) mod string;
+pub(super) mod zset;
+
+// Commands about connections, the server and the cluster. The node runs most of them.
+pub(super) mod acl;
+pub(super) mod cluster;
+pub mod configure;
+pub(super) mod connection;
+pub(super) mod diagnostics;
+pub mod latency;
+pub mod memory;
+pub(super) mod multi;
+pub(super) mod pubsub;
+pub(super) mod script;
+pub(super) mod scripting;
+pub(super) mod sentinel;
+pub(super) mod server;
+
+// Shared by several families.
+pub(super) mod argument;
+mod random;
+mod scan;

@@ -1,0 +1,215 @@
+//! Messages between clients: what the commands are. The node answers them; a script publishes by
+//! [`Listener::publish`](crate::command::Listener::publish).
+
+use crate::command::spec::{Flags, Group, Keys, Spec};
+
+use super::connection::{CONTAINER, PLAIN, QUICK, session};
+use super::server::help;
+
+/// Ids of the commands that publish.
+pub const PUBLISH: u16 = 576;
+pub const SPUBLISH: u16 = 577;
+
+/// Who delivers a message that is published inside another command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fanout {
+    /// This node alone publishes it, and sends it to the others.
+    Cluster,
+    /// Every replica publishes it to its own subscribers. Witnesses run no scripts, so the node that
+    /// took the command from its client sends it to them.
+    Replica { is_origin: bool },
+}
+
+impl Spec {
+    /// Whether it publishes its argument 2 to channel 1.
+    #[inline]
+    pub fn publishes(&self) -> bool {
+        matches!(self.id, PUBLISH | SPUBLISH)
+    }
+}
+
+/// A command of the group; the fields that differ are given.
+const fn spec(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    complexity: &'static str,
+    summary: &'static str,
+) -> Spec {
+    Spec {
+        since: "2.0.0",
+        complexity,
+        ..session(
+            id,
+            name,
+            arity,
+            flags.or(Flags::PUBSUB),
+            Group::PubSub,
+            summary,
+        )
+    }
+}
+
+/// Shard channels stand where keys do, for clients of a cluster.
+const fn sharded(last: i32, spec: Spec) -> Spec {
+    Spec {
+        since: "7.0.0",
+        keys: Keys::from_first(last, 1),
+        ..spec
+    }
+}
+
+pub(in crate::command) const SPECS: &[Spec] = &[
+    spec(
+        570,
+        "subscribe",
+        -2,
+        PLAIN,
+        "O(N) where N is the number of channels to subscribe to.",
+        "Listens for messages published to channels.",
+    ),
+    spec(
+        571,
+        "psubscribe",
+        -2,
+        PLAIN,
+        "O(N) where N is the number of patterns to subscribe to.",
+        "Listens for messages published to channels that match one or more patterns.",
+    ),
+    sharded(
+        -1,
+        spec(
+            572,
+            "ssubscribe",
+            -2,
+            PLAIN,
+            "O(N) where N is the number of shard channels to subscribe to.",
+            "Listens for messages published to shard channels.",
+        ),
+    ),
+    spec(
+        573,
+        "unsubscribe",
+        -1,
+        PLAIN,
+        "O(N) where N is the number of channels to unsubscribe.",
+        "Stops listening to messages posted to channels.",
+    ),
+    spec(
+        574,
+        "punsubscribe",
+        -1,
+        PLAIN,
+        "O(N) where N is the number of patterns to unsubscribe.",
+        "Stops listening to messages published to channels that match one or more patterns.",
+    ),
+    sharded(
+        -1,
+        spec(
+            575,
+            "sunsubscribe",
+            -1,
+            PLAIN,
+            "O(N) where N is the number of shard channels to unsubscribe.",
+            "Stops listening to messages posted to shard channels.",
+        ),
+    ),
+    spec(
+        PUBLISH,
+        "publish",
+        3,
+        QUICK,
+        "O(N+M) where N is the number of clients subscribed to the channel and M is the number of \
+         subscribed patterns that begin as the channel does.",
+        "Posts a message to a channel.",
+    ),
+    sharded(
+        1,
+        spec(
+            SPUBLISH,
+            "spublish",
+            3,
+            QUICK,
+            "O(N) where N is the number of clients subscribed to the shard channel.",
+            "Posts a message to a shard channel.",
+        ),
+    ),
+    Spec {
+        since: "2.8.0",
+        complexity: CONTAINER,
+        subcommands: PUBSUB,
+        ..session(
+            578,
+            "pubsub",
+            -2,
+            Flags::NONE,
+            Group::PubSub,
+            "A container for Pub/Sub commands.",
+        )
+    },
+];
+
+/// A subcommand of `PUBSUB`, which asks every node that can be reached.
+const fn asked(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    since: &'static str,
+    summary: &'static str,
+) -> Spec {
+    Spec {
+        since,
+        ..spec(
+            id,
+            name,
+            arity,
+            Flags::LOADING.or(Flags::STALE),
+            "O(N) where N is the number of channels or patterns that are looked at",
+            summary,
+        )
+    }
+}
+
+const PUBSUB: &[Spec] = &[
+    asked(
+        579,
+        "pubsub|channels",
+        -2,
+        "2.8.0",
+        "Returns the active channels.",
+    ),
+    asked(
+        580,
+        "pubsub|numpat",
+        2,
+        "2.8.0",
+        "Returns a count of unique pattern subscriptions.",
+    ),
+    asked(
+        581,
+        "pubsub|numsub",
+        -2,
+        "2.8.0",
+        "Returns a count of subscribers to channels.",
+    ),
+    asked(
+        582,
+        "pubsub|shardchannels",
+        -2,
+        "7.0.0",
+        "Returns the active shard channels.",
+    ),
+    asked(
+        583,
+        "pubsub|shardnumsub",
+        -2,
+        "7.0.0",
+        "Returns the count of subscribers of shard channels.",
+    ),
+    Spec {
+        since: "6.2.0",
+        group: Group::PubSub,
+        ..help(584, "pubsub|help")
+    },
+];

@@ -1,0 +1,265 @@
+//! `FUNCTION`: what the catalog keeps of libraries.
+
+use crate::catalog::{Catalog, Change, Function, Library};
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::glob;
+use crate::limits::LIBRARIES_BYTES_MAX;
+use crate::lua::{self, ScriptFlags};
+use crate::resp::{Args, Error, Reply};
+
+use super::{limits, payload};
+
+/// A flag's place.
+type Flag = fn(&mut ScriptFlags) -> &mut bool;
+
+/// The flags of functions by their bits in the catalog, with Redis' names.
+const FLAGS: [(&str, Flag); 5] = [
+    ("no-writes", |flags| &mut flags.no_writes),
+    ("allow-oom", |flags| &mut flags.allow_oom),
+    ("allow-stale", |flags| &mut flags.allow_stale),
+    ("no-cluster", |flags| &mut flags.no_cluster),
+    ("allow-cross-slot-keys", |flags| {
+        &mut flags.allow_cross_slot_keys
+    }),
+];
+
+/// Flags out of their bits.
+pub fn flags_of(bits: u8) -> ScriptFlags {
+    let mut flags = ScriptFlags::default();
+    for (bit, (_, flag)) in FLAGS.iter().enumerate() {
+        *flag(&mut flags) = bits & 1 << bit != 0;
+    }
+    flags
+}
+
+fn bits_of(mut flags: ScriptFlags) -> u8 {
+    let all = FLAGS.iter().enumerate();
+    all.map(|(bit, (_, flag))| u8::from(*flag(&mut flags)) << bit)
+        .sum()
+}
+
+/// What to do where a library of the name is there already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Policy {
+    /// All others go first.
+    Flush,
+    Append,
+    Replace,
+}
+
+/// Adds a library to `change`, which begins with `catalog`. Answers its name.
+///
+/// # Errors
+/// As Redis: what is wrong with the code, or a name that is taken.
+fn add(
+    catalog: &mut Catalog,
+    change: &mut Change,
+    code: &[u8],
+    replace: bool,
+) -> Result<String, Error> {
+    let library = lua::load_library(code, limits(catalog).version)?;
+    let name = library.name.as_bytes();
+    let known = catalog.library(name);
+    if known.is_some() && !replace {
+        let text = format!("ERR Library '{}' already exists", library.name);
+        return Err(Error::new(text));
+    }
+    for function in &library.functions {
+        let owner = catalog.library_of(function.name.as_bytes());
+        let alike = catalog.functions_like(function.name.as_bytes());
+        let mut owners = owner.into_iter().chain(alike.map(|(_, owner)| owner));
+        // A library that was loaded while case mattered can still be replaced.
+        if owner != Some(name) && owners.any(|owner| owner != name) {
+            let text = format!("ERR Function {} already exists", function.name);
+            return Err(Error::new(text));
+        }
+    }
+    let others = catalog.libraries().filter(|(other, _)| *other != name);
+    let bytes: usize = others.map(|(_, library)| library.code.len()).sum();
+    if bytes + code.len() > LIBRARIES_BYTES_MAX {
+        return Err(Error::fixed(
+            "ERR there is no room for more libraries: FUNCTION DELETE removes one",
+        ));
+    }
+    let functions = library.functions.iter().map(|function| Function {
+        name: function.name.as_bytes(),
+        description: function.description.as_ref().map(|text| text.as_bytes()),
+        flags: bits_of(function.flags),
+    });
+    let row = Library {
+        functions: functions.collect(),
+        code,
+    };
+    let mut one = Change::default();
+    one.put_library(name, &row);
+    change.rows.extend(one.rows.iter().cloned());
+    catalog
+        .make(one)
+        .map_err(|why| Error::new(format!("ERR {why}")))?;
+    Ok(library.name)
+}
+
+pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let code = args.len() - 1;
+    let mut replace = false;
+    for at in 2..code {
+        if !args.is(at, "replace") {
+            let option = String::from_utf8_lossy(args.get(at)).into_owned();
+            return Err(Error::new(format!("ERR Unknown option given: {option}")));
+        }
+        replace = true;
+    }
+    let mut catalog = context.latest_catalog().clone();
+    let mut change = Change::default();
+    let name = add(&mut catalog, &mut change, args.get(code), replace)?;
+    context.change_catalog(change)?;
+    Ok(Reply::bulk_owned(name))
+}
+
+pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let name = args.get(2);
+    if context.latest_catalog().library(name).is_none() {
+        return Err(Error::fixed("ERR Library not found"));
+    }
+    let mut change = Change::default();
+    change.remove_library(name);
+    context.change_catalog(change)?;
+    Ok(Reply::Ok)
+}
+
+/// What removes every library.
+fn without_libraries(catalog: &Catalog) -> Change {
+    let mut change = Change::default();
+    for (name, _) in catalog.libraries() {
+        change.remove_library(name);
+    }
+    change
+}
+
+pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    if args.len() > 3 || (args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async")) {
+        return Err(Error::fixed(
+            "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
+        ));
+    }
+    let change = without_libraries(context.latest_catalog());
+    context.change_catalog(change)?;
+    Ok(Reply::Ok)
+}
+
+pub fn dump<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
+    let catalog = context.latest_catalog();
+    let codes = catalog.libraries().map(|(_, library)| library.code);
+    Ok(Reply::bulk_owned(payload::write(codes)))
+}
+
+pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    const WRONG_POLICY: Error = Error::fixed(
+        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+    );
+    let policy = match args.len() {
+        3 => Policy::Append,
+        4 if args.is(3, "append") => Policy::Append,
+        4 if args.is(3, "replace") => Policy::Replace,
+        4 if args.is(3, "flush") => Policy::Flush,
+        4 => return Err(WRONG_POLICY),
+        _ => {
+            return Err(Error::new(
+                "ERR Unknown subcommand or wrong number of arguments for 'restore'. \
+                 Try FUNCTION HELP.",
+            ));
+        }
+    };
+    let codes = payload::read(args.get(2))?;
+    let mut catalog = context.latest_catalog().clone();
+    let mut change = Change::default();
+    if policy == Policy::Flush {
+        change = without_libraries(&catalog);
+        catalog
+            .make(change.clone())
+            .map_err(|why| Error::new(format!("ERR {why}")))?;
+    }
+    for code in codes {
+        add(&mut catalog, &mut change, &code, policy == Policy::Replace)?;
+    }
+    context.change_catalog(change)?;
+    Ok(Reply::Ok)
+}
+
+pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (mut pattern, mut with_code) = (None, false);
+    let mut at = 2;
+    while at < args.len() {
+        if !with_code && args.is(at, "withcode") {
+            with_code = true;
+        } else if pattern.is_none() && args.is(at, "libraryname") {
+            at += 1;
+            let text = args
+                .at(at)
+                .ok_or(Error::fixed("ERR library name argument was not given"))?;
+            pattern = Some(glob::Pattern::new(text, true)?);
+        } else {
+            let word = String::from_utf8_lossy(args.get(at)).into_owned();
+            return Err(Error::new(format!("ERR Unknown argument {word}")));
+        }
+        at += 1;
+    }
+    let catalog = context.latest_catalog();
+    let mut shown = Vec::new();
+    for (name, library) in catalog.libraries() {
+        if let Some(pattern) = &pattern
+            && !pattern.matches(name)?
+        {
+            continue;
+        }
+        let functions = library.functions.iter().map(describe).collect();
+        let mut fields = vec![
+            Reply::bulk(b"library_name"),
+            Reply::bulk_owned(name),
+            Reply::bulk(b"engine"),
+            Reply::bulk(b"LUA"),
+            Reply::bulk(b"functions"),
+            Reply::Array(functions),
+        ];
+        if with_code {
+            fields.extend([
+                Reply::bulk(b"library_code"),
+                Reply::bulk_owned(library.code),
+            ]);
+        }
+        shown.push(Reply::Map(fields));
+    }
+    Ok(Reply::Array(shown))
+}
+
+fn describe(function: &Function<'_>) -> Reply<'static> {
+    let mut flags = flags_of(function.flags);
+    let names = FLAGS.iter().filter(|(_, flag)| *flag(&mut flags));
+    let names = names.map(|(name, _)| Reply::Simple(name)).collect();
+    Reply::Map(vec![
+        Reply::bulk(b"name"),
+        Reply::bulk_owned(function.name),
+        Reply::bulk(b"description"),
+        function.description.map_or(Reply::Null, Reply::bulk_owned),
+        Reply::bulk(b"flags"),
+        Reply::Set(names),
+    ])
+}
+
+/// No script runs while this does.
+pub fn stats<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
+    let catalog = context.latest_catalog();
+    let lua = vec![
+        Reply::bulk(b"libraries_count"),
+        Reply::count(catalog.libraries().count()),
+        Reply::bulk(b"functions_count"),
+        Reply::count(catalog.function_count()),
+    ];
+    Ok(Reply::Map(vec![
+        Reply::bulk(b"running_script"),
+        Reply::Null,
+        Reply::bulk(b"engines"),
+        Reply::Map(vec![Reply::bulk(b"LUA"), Reply::Map(lua)]),
+    ]))
+}

@@ -1,0 +1,25 @@
+//! What the catalog keeps of scripts and functions, and the commands that change it. Not done here:
+//! running them (`eval.rs`).
+
+pub(in crate::command) mod functions;
+mod payload;
+pub(in crate::command) mod scripts;
+
+#[cfg(test)]
+mod tests;
+
+use crate::catalog::{Catalog, version};
+use crate::lua::{self, Limits};
+
+/// The engine version and the limits at a catalog's log position.
+pub(in crate::command) fn limits(catalog: &Catalog) -> Limits {
+    if catalog.version() < version::SECOND {
+        return Limits::V1;
+    }
+    let limits = catalog.script_limits();
+    Limits {
+        version: lua::Version::V2,
+        work: limits.work,
+        memory_bytes: limits.memory_bytes,
+    }
+}

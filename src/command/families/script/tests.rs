@@ -1,0 +1,330 @@
+//! What scripts may call, and what they did at cluster version 1.
+
+use crate::catalog::version;
+use crate::command::golden::Scene;
+use crate::command::{Flags, Route, Spec, public};
+use crate::resp::{Args, Span};
+
+fn call(scene: &mut Scene, words: &[&str]) -> String {
+    let (mut buffer, mut spans) = (Vec::new(), Vec::new());
+    for word in words {
+        let start = buffer.len() as u32;
+        buffer.extend_from_slice(word.as_bytes());
+        let end = buffer.len() as u32;
+        spans.push(Span { start, end });
+    }
+    let reply = scene.run(Args::new(&buffer, &spans));
+    String::from_utf8_lossy(&reply).replace("\r\n", "|")
+}
+
+fn eval(scene: &mut Scene, script: &str) -> String {
+    call(scene, &["eval", script, "0"])
+}
+
+/// Scripts with a part of their reply, and what they leave in the key `at`, as release 1286908 gave them.
+const RELEASED: &[(&str, &str, &str)] = &[
+    (
+        "return table.concat({tostring({}), tostring(collectgarbage('count')), redis.REDIS_VERSION}, ' ')",
+        "table: 0x1000008e20 26.595703125 7.2.0",
+        "",
+    ),
+    (
+        "local t, o = {}, {} for i = 1, 8 do t[('k'):rep(40) .. i] = i t[{}] = -i end for _, v in pairs(t) do o[#o + 1] = v end return table.concat(o, ' ')",
+        "-1 7 4 -6 -8 6 3 -7 5 2 1 8 -2 -5 -3 -4",
+        "",
+    ),
+    (
+        "local s = '' for i = 1, 1e9 do s = s .. 'x' if i % 100 == 0 then redis.call('set', 'at', i) end end",
+        "it did more work than one script may",
+        "39800",
+    ),
+    (
+        "for i = 1, 1e9 do if i % 1000 == 0 then redis.call('set', 'at', i) end end",
+        "it did more work than one script may",
+        "55200000",
+    ),
+    (
+        "for i = 1, 1e9 do redis.call('set', 'at', i) redis.call('lpos', 'l', 'a') end",
+        "it did more work than one script may",
+        "17979",
+    ),
+    (
+        "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(5000) .. i redis.call('set', 'at', i) end",
+        "it did more work than one script may",
+        "4357",
+    ),
+    (
+        "local t = {} for i = 1, 1e9 do t[i] = i .. ('x'):rep(i * 20) redis.call('set', 'at', i) end",
+        "it needs more memory than one script may have",
+        "1820",
+    ),
+    (
+        "redis.call('set', 'at', 1) redis.call('publish', 'c', 'm') redis.call('set', 'at', 2)",
+        "not allowed from script",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', 1) redis.call('wait', 0, 0) redis.call('set', 'at', 2)",
+        "not allowed from script",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', 1) server.call('set', 'at', 2)",
+        "nonexistent global variable 'server'",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', 1) os.clock() redis.call('set', 'at', 2)",
+        "nonexistent global variable 'os'",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', 1) redis.call('delex', 'at')",
+        "Unknown Redis command",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', 1) redis.call('delex')",
+        "Unknown Redis command",
+        "1",
+    ),
+    (
+        "redis.call('set', 'at', table.concat(redis.call('sort', 's', 'by', 'nosort')))",
+        "$-1",
+        "cab",
+    ),
+];
+
+#[test]
+fn version_1_stops_and_fails_exactly_as_released() {
+    let mut scene = Scene::at_version(version::FIRST);
+    scene.run_line(&format!("rpush l {}", "a b c d e f g h i j ".repeat(100)));
+    scene.run_line("sadd s c a b");
+    for (script, reply, at) in RELEASED {
+        // The other engine version shares the arena.
+        eval(&mut Scene::new(), "return #('x'):rep(4e7)");
+        scene.run_line("del at");
+        let found = eval(&mut scene, script);
+        assert!(found.contains(reply), "{script}: {found}");
+        let found = call(&mut scene, &["get", "at"]);
+        assert_eq!(found.split('|').nth(1), Some(*at), "{script}");
+    }
+}
+
+/// Scripts see addresses and their own work: neither may change within an engine version.
+#[test]
+fn version_2_is_pinned() {
+    let script =
+        "local t = {} for i = 1, 1e4 do t[('k'):rep(40) .. i] = ('x'):rep(i):find('y+') or i end
+        redis.call('sadd', 's', 1, 2) redis.call('sunion', 's') cjson.decode(cjson.encode(t))
+        return table.concat({tostring({}), next(t), os.clock(), server.REDIS_VERSION}, ' ')";
+    let pinned =
+        "table: 0x1000469fc0 kkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkk4980 0.214583632 7.4.0";
+    assert_eq!(eval(&mut Scene::new(), script), format!("$82|{pinned}|"));
+}
+
+/// Commands that Redis allows in a script and that are refused here, since their reply depends on the node or on
+/// the release. A name with `|` at its end stands for the subcommands that are not allowed.
+const REFUSED: &[&str] = &[
+    "asking",
+    "cluster|",
+    "info",
+    "lastsave",
+    "lolwut",
+    "memory|",
+    "pubsub|channels",
+    "pubsub|numpat",
+    "pubsub|shardchannels",
+    "readonly",
+    "readwrite",
+    "slowlog|",
+];
+
+/// Commands that Redis does not have, and that ask about the node.
+fn is_ours(spec: &Spec) -> bool {
+    let names = ["raft", "sentinel", "with"];
+    names.iter().any(|name| spec.name.starts_with(name))
+}
+
+/// The flag `noscript` is compared with Redis' elsewhere.
+#[test]
+fn what_redis_allows_is_allowed_or_listed() {
+    let leaves = public().flat_map(|spec| match spec.subcommands {
+        [] => std::slice::from_ref(spec),
+        subcommands => subcommands,
+    });
+    let (mut unlisted, mut unused) = (Vec::new(), REFUSED.to_vec());
+    for spec in leaves.filter(|spec| !spec.flags.has(Flags::NOSCRIPT) && !is_ours(spec)) {
+        let mut words: Vec<&str> = spec.name.split('|').collect();
+        words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
+        let script = ["eval", "return redis.pcall(unpack(ARGV))", "0"];
+        let reply = call(&mut Scene::new(), &[&script[..], &words].concat());
+        assert!(
+            !reply.contains("called from script"),
+            "{}: {reply}",
+            spec.name
+        );
+        if reply.contains("not allowed from script") {
+            assert_eq!(spec.route, Route::Session);
+            let is_listed = |name: &&str| match name.ends_with('|') {
+                true => spec.name.starts_with(name),
+                false => spec.name == *name,
+            };
+            unused.retain(|name| !is_listed(name));
+            if !REFUSED.iter().any(is_listed) && !spec.name.ends_with("|help") {
+                unlisted.push(spec.name);
+            }
+        }
+    }
+    assert_eq!((unlisted, unused), (vec![], vec![]));
+    let manual = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/scripting.md"));
+    for name in REFUSED {
+        let name = name.replace('|', " ").trim().to_uppercase();
+        assert!(
+            manual.contains(&format!("`{name}`")),
+            "{name} is not in the manual"
+        );
+    }
+}
+
+#[test]
+fn commands_without_keys_answer_alike_on_every_replica() {
+    let mut scene = Scene::new();
+    for (call, expected) in [
+        ("'wait', 1, 0", ":0|"),
+        ("'waitaof', 0, 1, 0", "*2|:0|:0|"),
+        ("'wait', 0, -1", "-ERR timeout is negative|"),
+        (
+            "'wait', 'x', 0",
+            "-ERR value is not an integer or out of range|",
+        ),
+        ("'cluster', 'keyslot', 'foo'", ":12182|"),
+        // Nobody has counted.
+        ("'publish', 'c', 'm'", ":1|"),
+        ("'pubsub', 'numsub', 'c'", "*2|$1|c|:1|"),
+    ] {
+        assert_eq!(
+            eval(&mut scene, &format!("return server.pcall({call})")),
+            expected
+        );
+    }
+    for name in ["publish", "spublish"] {
+        let script = format!("return redis.pcall('{name}', 'c', 'm')");
+        let refused = call(&mut scene, &["eval_ro", &script, "0"]);
+        assert_eq!(
+            refused,
+            "-ERR Write commands are not allowed from read-only scripts.|"
+        );
+    }
+}
+
+#[test]
+fn a_set_that_is_not_sorted_is_ordered_in_a_script_alone() {
+    for mut scene in [Scene::new(), Scene::over(3)] {
+        scene.run_line("sadd s c a b");
+        for (rest, expected) in [("", "abc"), (", 'desc'", "cba"), (", 'limit', 1, 1", "b")] {
+            for name in ["sort", "sort_ro"] {
+                let sort = format!("redis.call('{name}', 's', 'by', 'nosort'{rest})");
+                let found = eval(&mut scene, &format!("return table.concat({sort})"));
+                assert_eq!(found.split('|').nth(1), Some(expected), "{sort}");
+            }
+        }
+        let outside = call(&mut scene, &["sort", "s", "by", "nosort"]);
+        assert_eq!(outside, "*3|$1|c|$1|a|$1|b|");
+    }
+}
+
+#[test]
+fn fcall_ignores_case_from_version_2_on() {
+    let library = |name: &str, function: &str| {
+        format!(
+            "#!lua name={name}\nredis.register_function('{function}', function() return '{name}' end)"
+        )
+    };
+    for (version, other_case, second) in [
+        (version::FIRST, "-ERR Function not found|", "$1|b|"),
+        (
+            version::SECOND,
+            "$1|a|",
+            "-ERR Function foo already exists|",
+        ),
+    ] {
+        let mut scene = Scene::at_version(version);
+        assert_eq!(
+            call(&mut scene, &["function", "load", &library("a", "Foo")]),
+            "$1|a|"
+        );
+        assert_eq!(call(&mut scene, &["fcall", "FOO", "0"]), other_case);
+        assert_eq!(
+            call(&mut scene, &["function", "load", &library("b", "foo")]),
+            second
+        );
+        assert_eq!(call(&mut scene, &["fcall", "Foo", "0"]), "$1|a|");
+    }
+    let valkey = library("v", "f").replace("redis.", "server.");
+    assert_eq!(
+        call(&mut Scene::new(), &["function", "load", &valkey]),
+        "$1|v|"
+    );
+}
+
+/// Work in units of `os.clock`'s nanoseconds.
+fn work(scene: &mut Scene, body: &str) -> u64 {
+    let reply = eval(
+        scene,
+        &format!("local t = os.clock() {body} return (os.clock() - t) * 1e9"),
+    );
+    let number = reply.trim_matches([':', '|']).parse();
+    number.unwrap_or_else(|_| panic!("{body}: {reply}"))
+}
+
+#[test]
+fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
+    let mut scene = Scene::over(3);
+    let fill = "for i = 1, 20000 do redis.call('rpush', 'l', i) redis.call('sadd', 'big', i) end
+        for i = 1, 5000 do redis.call('geoadd', 'geo', 10 + i / 1e5, 50, i) end
+        redis.call('sadd', 'small', 1) redis.call('setrange', 'bits', 4e6, 'x') redis.call('setbit', 'bits', 1, 1)";
+    assert_eq!(eval(&mut scene, fill), "$-1|");
+    for (quick, slow) in [
+        ("'lpos', 'l', 2", "'lpos', 'l', 19999"),
+        ("'lpos', 'l', 19999, 'rank', -1", "'lpos', 'l', 'none'"),
+        ("'lrem', 'l', -1, 20000", "'lrem', 'l', 0, 1"),
+        (
+            "'linsert', 'l', 'after', 3, 'x'",
+            "'linsert', 'l', 'after', 'none', 'x'",
+        ),
+        (
+            "'sinterstore', 'to', 'big', 'small'",
+            "'sinterstore', 'to', 'big', 'big'",
+        ),
+        ("'sdiff', 'small', 'big'", "'sdiff', 'big', 'big'"),
+        ("'delex', 'bits', 'ifeq', 'x'", "'digest', 'bits'"),
+        (
+            "'georadius', 'geo', 10, 50, 9, 'km', 'count', 1, 'any'",
+            "'georadius', 'geo', 10, 50, 9, 'km', 'count', 1",
+        ),
+        ("'bitcount', 'bits', 0, 9", "'bitcount', 'bits'"),
+        ("'bitpos', 'bits', 1", "'bitpos', 'bits', 1, 1, -2"),
+        (
+            "'setrange', 'bits', 4e6, 'y'",
+            "'setrange', 'new', 4e6, 'x'",
+        ),
+        (
+            "'sintercard', 2, 'big', 'big', 'limit', 1",
+            "'sintercard', 2, 'big', 'big', 'limit', 1e6",
+        ),
+    ] {
+        let [quick, slow] =
+            [quick, slow].map(|call| (work(&mut scene, &format!("redis.call({call})")), call));
+        assert!(quick.0 < 5000 && slow.0 > 50_000, "{quick:?} {slow:?}");
+    }
+}
+
+#[test]
+fn long_keys_that_differ_in_a_few_digits_do_not_collide() {
+    let fill = |count| {
+        format!("local p, k = ('k'):rep(200), {{}} for i = 1, {count} do k[i] = p .. i end")
+    };
+    let [few, many] = [5000, 50_000].map(|count| work(&mut Scene::new(), &fill(count)));
+    assert!(many < 15 * few, "{few} {many}");
+}

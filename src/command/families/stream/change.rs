@@ -1,0 +1,66 @@
+//! Changes of single entries, and of what is known of all of them.
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Stream, StreamId};
+
+use super::ids;
+
+pub(super) fn xdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let Some(entry) = context.entry_mut(args.get(1)) else {
+        return Ok(Reply::Int(0));
+    };
+    let stream = entry.read::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    let ids = args.iter_from(2).map(|id| ids::parse(id, 0));
+    let ids = ids.collect::<Result<Vec<StreamId>, Error>>()?;
+    if !ids.iter().any(|id| stream.contains(*id)) {
+        return Ok(Reply::Int(0));
+    }
+    let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    let deleted = ids.into_iter().filter(|id| stream.delete(*id));
+    Ok(Reply::count(deleted.count()))
+}
+
+/// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
+pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let last_id = ids::parse(args.get(2), 0)?;
+    let (mut added, mut deleted) = (None, None);
+    for at in (3..args.len()).step_by(2) {
+        let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
+        if args.is(at, "entriesadded") {
+            let count = u64::try_from(integer(value)?);
+            added = Some(count.map_err(|_| Error::fixed("ERR entries_added must be positive"))?);
+        } else if args.is(at, "maxdeletedid") {
+            let id = ids::parse(value, 0)?;
+            if last_id < id {
+                return Err(Error::fixed(
+                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                ));
+            }
+            // `0-0` says nothing.
+            deleted = Some(id).filter(|id| *id != StreamId::MIN);
+        } else {
+            return Err(Error::SYNTAX);
+        }
+    }
+    let entry = context.entry_mut(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
+    let stream = entry.read::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    let newest = stream.last().map(|newest| newest.id);
+    let refused = if last_id < stream.max_deleted_id() {
+        "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
+    } else if newest.is_some_and(|newest| last_id < newest) {
+        "ERR The ID specified in XSETID is smaller than the target stream top item"
+    } else if added.is_some_and(|added| added < stream.len() as u64) {
+        "ERR The entries_added specified in XSETID is smaller than the target stream length"
+    } else {
+        ""
+    };
+    if !refused.is_empty() {
+        return Err(Error::fixed(refused));
+    }
+    let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    stream.set_ids(last_id, deleted, added);
+    Ok(Reply::Ok)
+}

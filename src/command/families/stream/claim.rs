@@ -1,0 +1,243 @@
+//! Pending entries that go to another consumer: `XCLAIM`, `XAUTOCLAIM`.
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::families::argument::at_least;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::{Claim, Claimed, Stream, StreamId};
+
+use super::{JOINED, ids, rules};
+
+/// Pending entries that `XAUTOCLAIM` looks at for each that it may claim.
+const LOOKS: usize = 10;
+
+/// Entries that it claims unless `COUNT` says otherwise.
+const COUNT: usize = 100;
+
+/// The highest `COUNT`, as in Redis.
+const COUNT_MAX: usize = i64::MAX as usize / size_of::<StreamId>();
+
+/// A number of milliseconds, a count or the like.
+fn number(argument: &[u8], what: &str) -> Result<i64, Error> {
+    parse_int(argument).ok_or_else(|| Error::new(format!("ERR Invalid {what}")))
+}
+
+/// Checks that the group is there.
+fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
+    let stream = context.read::<Stream>(args.get(1))?;
+    let group = stream.and_then(|stream| stream.group(args.get(2)));
+    match group {
+        Some(_) => Ok(()),
+        None => Err(ids::no_group(args.get(1), args.get(2))),
+    }
+}
+
+/// Has the consumer of a claim join its group if need be, and lets `act` claim.
+fn claiming<R>(
+    context: &mut Context<'_>,
+    key: &[u8],
+    claim: &Claim<'_>,
+    act: impl FnOnce(&mut Stream) -> R,
+) -> Result<Option<R>, Error> {
+    let Some(mut stream) = context.change::<Stream>(key)? else {
+        return Ok(None);
+    };
+    let has_joined =
+        stream.change_group(claim.group, |group| group.see(claim.consumer, claim.now_ms));
+    let result = act(&mut stream);
+    drop(stream);
+    if has_joined == Some(true) {
+        context.gate().note_besides(key, JOINED);
+    }
+    Ok(Some(result))
+}
+
+/// Entries that were claimed, or their ids alone.
+fn entries<'k>(
+    context: &'k Context<'_>,
+    key: &[u8],
+    ids: Vec<StreamId>,
+    only_ids: bool,
+) -> Result<Reply<'k>, Error> {
+    let stream = context.peek::<Stream>(key)?.filter(|_| !only_ids);
+    let replies = ids.into_iter().filter_map(|id| match stream {
+        Some(stream) => stream.range(id, id).next().map(ids::entry),
+        None => Some(ids::reply(id)),
+    });
+    Ok(Reply::Array(replies.collect()))
+}
+
+/// What stands behind the ids of an `XCLAIM`.
+#[derive(Default)]
+struct Options {
+    delivered_ms: Option<i64>,
+    deliveries: Option<i64>,
+    forces: bool,
+    only_ids: bool,
+    last_id: StreamId,
+}
+
+impl Options {
+    fn parse(args: Args<'_>, mut at: usize, now_ms: u64) -> Result<Options, Error> {
+        let mut options = Options::default();
+        while at < args.len() {
+            let value = args.at(at + 1);
+            let with_value = |word: &str| value.filter(|_| args.is(at, word));
+            if args.is(at, "force") {
+                options.forces = true;
+            } else if args.is(at, "justid") {
+                options.only_ids = true;
+            } else if let Some(value) = with_value("idle") {
+                let idle_ms = number(value, "IDLE option argument for XCLAIM")?;
+                options.delivered_ms = Some((now_ms as i64).saturating_sub(idle_ms));
+                at += 1;
+            } else if let Some(value) = with_value("time") {
+                options.delivered_ms = Some(number(value, "TIME option argument for XCLAIM")?);
+                at += 1;
+            } else if let Some(value) = with_value("retrycount") {
+                options.deliveries = Some(number(value, "RETRYCOUNT option argument for XCLAIM")?);
+                at += 1;
+            } else if let Some(value) = with_value("lastid") {
+                options.last_id = ids::parse(value, 0)?;
+                at += 1;
+            } else {
+                return Err(Error::new(format!(
+                    "ERR Unrecognized XCLAIM option '{}'",
+                    args.get(at).escape_ascii()
+                )));
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}
+
+/// `XCLAIM key group consumer min-idle-time id .. [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
+/// [LASTID id]`
+pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    check_group(context, args)?;
+    let idle_ms_min = number(args.get(4), "min-idle-time argument for XCLAIM")?;
+    // The first word that is no id begins the options.
+    let given = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
+    let given: Vec<StreamId> = given.collect();
+    let options = Options::parse(args, 5 + given.len(), now_ms)?;
+    // A time that makes no sense is taken for now, as in Redis.
+    let delivered_ms = options.delivered_ms.and_then(|ms| u64::try_from(ms).ok());
+    let delivered_ms = delivered_ms.filter(|ms| *ms <= now_ms);
+    let deliveries = options
+        .deliveries
+        .and_then(|count| u64::try_from(count).ok());
+    let claim = Claim {
+        group: args.get(2),
+        consumer: args.get(3),
+        now_ms,
+        idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
+        delivered_ms: delivered_ms.unwrap_or(now_ms),
+        deliveries,
+        counts: !options.only_ids,
+        forces: options.forces,
+        rules: rules(context),
+    };
+    // The form in which Redis replicates `XREADGROUP`.
+    let is_read = context.is_from_source()
+        && context.since(version::SECOND)
+        && options.forces
+        && given == [options.last_id];
+    let claimed = claiming(context, key, &claim, |stream| {
+        if is_read {
+            stream.count_replicated_read(claim.group, options.last_id);
+        }
+        stream.change_group(claim.group, |group| {
+            group.last_id = group.last_id.max(options.last_id);
+        });
+        let claimed = given.into_iter();
+        let claimed = claimed.filter(|id| stream.claim(*id, &claim) == Claimed::Yes);
+        claimed.collect::<Vec<StreamId>>()
+    })?;
+    entries(context, key, claimed.unwrap_or_default(), options.only_ids)
+}
+
+/// What an `XAUTOCLAIM` comes to.
+#[derive(Default)]
+struct Swept {
+    claimed: Vec<StreamId>,
+    /// Entries that were deleted, and are pending no more.
+    gone: Vec<StreamId>,
+    /// Where the next one goes on; `0-0` at the end.
+    next: StreamId,
+}
+
+/// Claims up to `count` pending entries from an id on.
+fn sweep(stream: &mut Stream, claim: &Claim<'_>, from: StreamId, count: usize) -> Swept {
+    let next_of = |stream: &Stream, from: StreamId| {
+        let mut pending = stream.group(claim.group)?.pending_from(from);
+        pending.next().map(|pending| pending.id)
+    };
+    let mut swept = Swept::default();
+    let mut next = next_of(stream, from);
+    for _ in 0..count.saturating_mul(LOOKS) {
+        let Some(id) = next.filter(|_| swept.claimed.len() + swept.gone.len() < count) else {
+            break;
+        };
+        match stream.claim(id, claim) {
+            Claimed::Yes => swept.claimed.push(id),
+            Claimed::Gone => swept.gone.push(id),
+            Claimed::No => {}
+        }
+        next = id.next().and_then(|from| next_of(stream, from));
+    }
+    swept.next = next.unwrap_or_default();
+    swept
+}
+
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
+pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, now_ms) = (args.get(1), context.now_ms);
+    let has_group = check_group(context, args);
+    let idle_ms_min = number(args.get(4), "min-idle-time argument for XAUTOCLAIM")?;
+    let from = ids::start(args.get(5))?;
+    let (mut count, mut only_ids, mut at) = (COUNT, false, 6);
+    while at < args.len() {
+        if let Some(value) = args.at(at + 1).filter(|_| args.is(at, "count")) {
+            let text = "ERR COUNT must be > 0";
+            count = at_least(1, value, text)?;
+            if count > COUNT_MAX {
+                return Err(Error::fixed(text));
+            }
+            at += 1;
+        } else if args.is(at, "justid") {
+            only_ids = true;
+        } else {
+            return Err(Error::SYNTAX);
+        }
+        at += 1;
+    }
+    has_group?;
+    let claim = Claim {
+        group: args.get(2),
+        consumer: args.get(3),
+        now_ms,
+        idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
+        delivered_ms: now_ms,
+        deliveries: None,
+        counts: !only_ids,
+        forces: false,
+        rules: rules(context),
+    };
+    let swept = claiming(context, key, &claim, |stream| {
+        sweep(stream, &claim, from, count)
+    })?;
+    let Swept {
+        claimed,
+        gone,
+        next,
+    } = swept.unwrap_or_default();
+    let gone = gone.into_iter().map(ids::reply).collect();
+    Ok(Reply::Array(vec![
+        ids::reply(next),
+        entries(context, key, claimed, only_ids)?,
+        Reply::Array(gone),
+    ]))
+}

@@ -1,0 +1,139 @@
+//! `XGROUP`: groups of consumers made, moved and removed.
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Group, Stream, StreamId};
+
+use super::ids;
+
+/// Options behind the id.
+#[derive(Default)]
+struct Options {
+    makes_stream: bool,
+    entries_read: Option<u64>,
+}
+
+impl Options {
+    fn parse(args: Args<'_>, may_make: bool) -> Result<Options, Error> {
+        let (mut options, mut at) = (Options::default(), 5);
+        while at < args.len() {
+            let value = args.at(at + 1);
+            if may_make && args.is(at, "mkstream") {
+                options.makes_stream = true;
+            } else if let Some(value) = value.filter(|_| args.is(at, "entriesread")) {
+                options.entries_read = match integer(value)? {
+                    -1 => None,
+                    read => Some(u64::try_from(read).map_err(|_| {
+                        Error::fixed("ERR value for ENTRIESREAD must be positive or -1")
+                    })?),
+                };
+                at += 1;
+            } else {
+                return Err(ids::wrong_subcommand(args));
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// `ENTRIESREAD`. From cluster version 2 on it is at most the number of entries ever added.
+    fn entries_read(&self, context: &Context<'_>, stream: Option<&Stream>) -> Option<u64> {
+        let added = stream.map_or(0, Stream::entries_added);
+        match context.since(version::SECOND) {
+            true => self.entries_read.map(|read| read.min(added)),
+            false => self.entries_read,
+        }
+    }
+}
+
+/// The stream that a subcommand is about.
+fn stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
+    let stream = context.peek::<Stream>(args.get(2))?;
+    stream.ok_or(Error::fixed(
+        "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
+         MKSTREAM option to create an empty stream automatically.",
+    ))
+}
+
+/// The group that is at argument 3.
+fn group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Group, Error> {
+    let group = stream(context, args)?.group(args.get(3));
+    group.ok_or_else(|| ids::no_group_of_key(args.get(2), args.get(3)))
+}
+
+/// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
+pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let options = Options::parse(args, true)?;
+    let (key, name) = (args.get(2), args.get(3));
+    let stream = match options.makes_stream {
+        true => context.peek::<Stream>(key)?,
+        false => Some(stream(context, args)?),
+    };
+    let last_id = match args.get(4) {
+        b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
+        id => ids::parse(id, 0)?,
+    };
+    if stream.is_some_and(|stream| stream.group(name).is_some()) {
+        return Err(Error::fixed("BUSYGROUP Consumer Group name already exists"));
+    }
+    let group = Group::new(last_id, options.entries_read(context, stream));
+    let limits = context.catalog.encodings();
+    let mut stream = context.change_or_create(key, || Stream::new(limits))?;
+    stream.put_group(name, group);
+    Ok(Reply::Ok)
+}
+
+/// `XGROUP SETID key group id|$ [ENTRIESREAD entries-read]`
+pub(super) fn setid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let options = Options::parse(args, false)?;
+    group(context, args)?;
+    let last_id = match args.get(4) {
+        b"$" => stream(context, args)?.last_id(),
+        b"-" => StreamId::MIN,
+        b"+" => StreamId::MAX,
+        id => ids::parse(id, 0)?,
+    };
+    let entries_read = options.entries_read(context, Some(stream(context, args)?));
+    if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
+        stream.change_group(args.get(3), |group| {
+            (group.last_id, group.entries_read) = (last_id, entries_read);
+        });
+    }
+    Ok(Reply::Ok)
+}
+
+pub(super) fn destroy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    if stream(context, args)?.group(args.get(3)).is_none() {
+        return Ok(Reply::Int(0));
+    }
+    if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
+        stream.remove_group(args.get(3));
+    }
+    Ok(Reply::Int(1))
+}
+
+pub(super) fn createconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (name, now_ms) = (args.get(4), context.now_ms);
+    if group(context, args)?.consumer(name).is_some() {
+        return Ok(Reply::Int(0));
+    }
+    if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
+        stream.change_group(args.get(3), |group| group.see(name, now_ms));
+    }
+    Ok(Reply::Int(1))
+}
+
+pub(super) fn delconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let name = args.get(4);
+    if group(context, args)?.consumer(name).is_none() {
+        return Ok(Reply::Int(0));
+    }
+    let mut pending = None;
+    if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
+        pending = stream.change_group(args.get(3), |group| group.leave(name));
+    }
+    Ok(Reply::count(pending.flatten().unwrap_or(0)))
+}

@@ -1,0 +1,187 @@
+//! Idempotent producers: the `IDMP` and `IDMPAUTO` options of `XADD`, `XCFGSET`, and `XIDMPRECORD`.
+
+use std::borrow::Cow;
+
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Idempotency, IdempotencyWindow, Stream, StreamId};
+
+use super::ids;
+
+/// `IDMP pid iid` or `IDMPAUTO pid`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Message<'a> {
+    pub producer: &'a [u8],
+    /// `None`: it is derived from the entry's fields.
+    iid: Option<&'a [u8]>,
+}
+
+impl<'a> Message<'a> {
+    /// The option that begins at this argument, if one does.
+    pub fn at(args: Args<'a>, at: usize) -> Option<Message<'a>> {
+        let iid = match args.is(at, "idmp") {
+            true => Some(args.at(at + 2)?),
+            false if args.is(at, "idmpauto") => None,
+            false => return None,
+        };
+        let producer = args.at(at + 1)?;
+        Some(Message { producer, iid })
+    }
+
+    /// How many arguments follow the option's name.
+    pub fn arguments(self) -> usize {
+        1 + usize::from(self.iid.is_some())
+    }
+
+    /// # Errors
+    /// Where the producer's id or the iid is empty.
+    pub fn check(self) -> Result<(), Error> {
+        Err(Error::fixed(match (self.producer, self.iid) {
+            ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
+            ([], Some(_)) => "ERR syntax error, IDMP requires a non-empty producer ID",
+            (_, Some([])) => "ERR syntax error, IDMP requires a non-empty idempotent ID",
+            _ => return Ok(()),
+        }))
+    }
+
+    /// The iid of the entry whose fields begin at `fields_at`.
+    pub fn iid(self, args: Args<'_>, fields_at: usize) -> Cow<'a, [u8]> {
+        match self.iid {
+            Some(iid) => iid.into(),
+            None => content_hash(args, fields_at).into(),
+        }
+    }
+}
+
+/// A hash of an entry's fields in which their order does not count. It equals that of Redis 8.8, so a message
+/// that was first sent to Redis is still recognized after a migration.
+fn content_hash(args: Args<'_>, fields_at: usize) -> Vec<u8> {
+    let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
+    for at in (fields_at + 1..args.len()).step_by(2) {
+        let (name, mut hasher) = (args.get(at - 1), Xxh3Default::new());
+        hasher.update(name);
+        hasher.update(&(name.len() as u64).to_le_bytes());
+        hasher.update(args.get(at));
+        let hash = hasher.digest128();
+        for (half, bits) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {
+            sums[half] = sums[half].wrapping_add(bits);
+            xors[half] ^= bits;
+        }
+    }
+    let halves = [0, 1].map(|half| sums[half] ^ xors[1 - half].rotate_left(1));
+    halves.map(u64::to_le_bytes).concat()
+}
+
+fn find(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+    stream.idempotency()?.find(producer, iid, now_ms)
+}
+
+/// If the stream remembers this message, counts the duplicate and answers the id of the original.
+pub(super) fn count_duplicate(
+    context: &mut Context<'_>,
+    key: &[u8],
+    producer: &[u8],
+    iid: &[u8],
+) -> Result<Option<StreamId>, Error> {
+    let (stream, now_ms) = (context.peek::<Stream>(key)?, context.now_ms);
+    let original = stream.and_then(|stream| find(stream, producer, iid, now_ms));
+    if original.is_some()
+        && let Some(entry) = context.entry_mut(key)
+        && let Some(mut stream) = entry.change_statistics::<Stream>()
+    {
+        let idempotency = stream.idempotency_mut();
+        idempotency.duplicates = idempotency.duplicates.saturating_add(1);
+        idempotency.expire(now_ms);
+    }
+    Ok(original)
+}
+
+/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
+pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    let stream = context.peek::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
+    let before = stream.idempotency().map(Idempotency::window);
+    let (mut duration_s, mut messages_max) = (None, None);
+    for at in (2..args.len()).step_by(2) {
+        let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
+        let (setting, name, max, unit) = if args.is(at, "idmp-duration") {
+            (
+                &mut duration_s,
+                "DURATION",
+                STREAM_IDMP_DURATION_S_MAX,
+                "seconds",
+            )
+        } else if args.is(at, "idmp-maxsize") {
+            (
+                &mut messages_max,
+                "MAXSIZE",
+                STREAM_IDMP_MESSAGES_MAX,
+                "entries",
+            )
+        } else {
+            return Err(Error::SYNTAX);
+        };
+        if setting.is_some() {
+            return Err(Error::new(format!(
+                "ERR IDMP-{name} specified multiple times"
+            )));
+        }
+        let value = u32::try_from(integer(value)?).ok();
+        *setting = value.filter(|value| (1..=max).contains(value));
+        if setting.is_none() {
+            return Err(Error::new(format!(
+                "ERR IDMP-{name} must be between 1 and {max} {unit}"
+            )));
+        }
+    }
+    if args.len() == 2 {
+        return Err(Error::fixed("ERR At least one parameter must be specified"));
+    }
+    let current = before.unwrap_or(IdempotencyWindow::DEFAULT);
+    let window = IdempotencyWindow {
+        duration_s: duration_s.unwrap_or(current.duration_s),
+        messages_max: messages_max.unwrap_or(current.messages_max),
+    };
+    if before != Some(window)
+        && let Some(mut stream) = context.change::<Stream>(key)?
+    {
+        stream.idempotency_mut().set_window(window);
+    }
+    Ok(Reply::Ok)
+}
+
+/// `XIDMPRECORD key pid iid id`: how a rewritten AOF of Redis restores a producer's messages.
+pub(super) fn xidmprecord<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, producer, iid) = (args.get(1), args.get(2), args.get(3));
+    let (id, now_ms) = (ids::parse(args.get(4), 0)?, context.now_ms);
+    if producer.is_empty() {
+        return Err(Error::fixed("ERR producer ID must be non-empty"));
+    }
+    if iid.is_empty() {
+        return Err(Error::fixed("ERR idempotent ID must be non-empty"));
+    }
+    let stream = context.peek::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
+    if !stream.contains(id) {
+        return Err(Error::fixed("ERR No such message in stream"));
+    }
+    match find(stream, producer, iid, now_ms) {
+        Some(known) if known == id => {}
+        Some(_) => {
+            return Err(Error::fixed(
+                "ERR IID already exists for this producer with a different stream ID",
+            ));
+        }
+        None => {
+            if let Some(mut stream) = context.change::<Stream>(key)? {
+                stream.expire_messages(now_ms);
+                stream.idempotency_mut().record(producer, iid, id);
+            }
+        }
+    }
+    Ok(Reply::Ok)
+}

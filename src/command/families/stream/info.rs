@@ -1,0 +1,180 @@
+//! `XINFO`: what is known of a stream as a whole, of its groups, and of their consumers.
+//!
+//! The fields that Redis 8.6 and 8.8 add appear only where they have something to say: clients for the version that
+//! a node announces may reject a field that they do not know.
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Consumer, Group, Idempotency, Pending, Stream, StreamId, StreamRules};
+
+use super::{ids, rules};
+
+/// Entries, and pending ones of each group, that `FULL` shows unless `COUNT` says otherwise.
+const COUNT: usize = 10;
+
+/// `XINFO STREAM key [FULL [COUNT count]]`. Redis keeps a stream's blocks in a radix tree.
+pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (rules, now_ms) = (rules(context), context.now_ms);
+    let stream = context.read::<Stream>(args.get(2))?;
+    let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
+    let count = match args.len() {
+        3 => None,
+        4 if args.is(3, "full") => Some(COUNT),
+        6 if args.is(3, "full") && args.is(4, "count") => {
+            Some(usize::try_from(integer(args.get(5))?).unwrap_or(COUNT))
+        }
+        _ => return Err(ids::wrong_subcommand(args)),
+    };
+    let (first, last) = (stream.first(), stream.last());
+    let first_id = first.map_or(StreamId::MIN, |first| first.id);
+    let mut fields = vec![
+        ("length", Reply::count(stream.len())),
+        ("radix-tree-keys", Reply::count(stream.blocks())),
+        ("radix-tree-nodes", Reply::count(stream.blocks() + 1)),
+        ("last-generated-id", ids::reply(stream.last_id())),
+        ("max-deleted-entry-id", ids::reply(stream.max_deleted_id())),
+        ("entries-added", Reply::Int(stream.entries_added() as i64)),
+        ("recorded-first-entry-id", ids::reply(first_id)),
+    ];
+    if let Some(idempotency) = stream.idempotency() {
+        fields.extend(idempotency_fields(idempotency, now_ms));
+    }
+    match count {
+        None => fields.extend([
+            ("groups", Reply::count(stream.groups().len())),
+            ("first-entry", first.map_or(Reply::Null, ids::entry)),
+            ("last-entry", last.map_or(Reply::Null, ids::entry)),
+        ]),
+        Some(count) => {
+            let count = if count == 0 { usize::MAX } else { count };
+            let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
+            let groups = stream.groups();
+            let groups = groups.map(|(name, group)| whole_group(stream, name, group, count, rules));
+            fields.extend([
+                ("entries", Reply::Array(entries.map(ids::entry).collect())),
+                ("groups", Reply::Array(groups.collect())),
+            ]);
+        }
+    }
+    Ok(map(fields))
+}
+
+fn idempotency_fields(
+    idempotency: &Idempotency,
+    now_ms: u64,
+) -> [(&'static str, Reply<'static>); 6] {
+    let (window, (producers, messages)) = (idempotency.window(), idempotency.tracked(now_ms));
+    [
+        ("idmp-duration", Reply::Int(window.duration_s.into())),
+        ("idmp-maxsize", Reply::Int(window.messages_max.into())),
+        ("pids-tracked", Reply::count(producers)),
+        ("iids-tracked", Reply::count(messages)),
+        ("iids-added", Reply::Int(idempotency.added as i64)),
+        ("iids-duplicates", Reply::Int(idempotency.duplicates as i64)),
+    ]
+}
+
+pub(super) fn groups<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let rules = rules(context);
+    let stream = context.read::<Stream>(args.get(2))?;
+    let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
+    let groups = stream.groups().map(|(name, group)| {
+        map(vec![
+            ("name", Reply::bulk(name)),
+            ("consumers", Reply::count(group.consumer_count())),
+            ("pending", Reply::count(group.pending())),
+            ("last-delivered-id", ids::reply(group.last_id)),
+            ("entries-read", known(group.entries_read)),
+            ("lag", known(stream.lag(group, rules))),
+        ])
+    });
+    Ok(Reply::Array(groups.collect()))
+}
+
+pub(super) fn consumers<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (context, now_ms) = (&*context, context.now_ms);
+    let stream = context.read::<Stream>(args.get(2))?;
+    let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
+    let group = stream.group(args.get(3));
+    let group = group.ok_or_else(|| ids::no_group_of_key(args.get(2), args.get(3)))?;
+    let since = |ms: u64| now_ms.saturating_sub(ms);
+    let consumers = group.consumers().map(|consumer| {
+        map(vec![
+            ("name", Reply::bulk(&consumer.name)),
+            ("pending", Reply::count(consumer.pending())),
+            ("idle", Reply::Int(since(consumer.seen_ms) as i64)),
+            ("inactive", known_or_never(consumer.active_ms.map(since))),
+        ])
+    });
+    Ok(Reply::Array(consumers.collect()))
+}
+
+/// A group with its consumers, and of each as many pending entries.
+fn whole_group<'k>(
+    stream: &'k Stream,
+    name: &'k [u8],
+    group: &'k Group,
+    count: usize,
+    rules: StreamRules,
+) -> Reply<'k> {
+    let pending = group.pending_from(StreamId::MIN).take(count);
+    let pending = pending.map(|one| {
+        let [id, delivered, deliveries] = whole_pending(one);
+        let consumer = Reply::bulk(group.consumer_of(one));
+        Reply::Array(vec![id, consumer, delivered, deliveries])
+    });
+    let consumers = group.consumers();
+    let consumers = consumers.map(|consumer| whole_consumer(group, consumer, count));
+    let mut fields = vec![
+        ("name", Reply::bulk(name)),
+        ("last-delivered-id", ids::reply(group.last_id)),
+        ("entries-read", known(group.entries_read)),
+        ("lag", known(stream.lag(group, rules))),
+        ("pel-count", Reply::count(group.pending())),
+    ];
+    let released = group.released().len();
+    fields.extend((released > 0).then(|| ("nacked-count", Reply::count(released))));
+    fields.extend([
+        ("pending", Reply::Array(pending.collect())),
+        ("consumers", Reply::Array(consumers.collect())),
+    ]);
+    map(fields)
+}
+
+fn whole_consumer<'k>(group: &'k Group, consumer: &'k Consumer, count: usize) -> Reply<'k> {
+    let pending = group.pending_with(consumer, StreamId::MIN).take(count);
+    let pending = pending.map(|one| Reply::Array(whole_pending(one).into()));
+    map(vec![
+        ("name", Reply::bulk(&consumer.name)),
+        ("seen-time", Reply::Int(consumer.seen_ms as i64)),
+        ("active-time", known_or_never(consumer.active_ms)),
+        ("pel-count", Reply::count(consumer.pending())),
+        ("pending", Reply::Array(pending.collect())),
+    ])
+}
+
+/// Its id, when it was delivered, and how often.
+fn whole_pending(pending: Pending) -> [Reply<'static>; 3] {
+    [
+        ids::reply(pending.id),
+        Reply::Int(pending.delivered_ms as i64),
+        Reply::Int(pending.deliveries as i64),
+    ]
+}
+
+fn known(count: Option<u64>) -> Reply<'static> {
+    count.map_or(Reply::Null, |count| Reply::Int(count as i64))
+}
+
+/// A time in ms, -1 for never.
+fn known_or_never(ms: Option<u64>) -> Reply<'static> {
+    Reply::Int(ms.map_or(-1, |ms| ms as i64))
+}
+
+fn map<'k>(fields: Vec<(&'static str, Reply<'k>)>) -> Reply<'k> {
+    let pairs = fields.into_iter();
+    let pairs = pairs.flat_map(|(name, value)| [Reply::bulk(name.as_bytes()), value]);
+    Reply::Map(pairs.collect())
+}

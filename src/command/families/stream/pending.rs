@@ -1,0 +1,119 @@
+//! What consumers were given and have not acknowledged: `XACK`, `XPENDING`.
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Group, Pending, Stream, StreamId};
+
+use super::ids;
+
+pub(super) fn xack<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (key, name) = (args.get(1), args.get(2));
+    let stream = context.read::<Stream>(key)?;
+    let Some(group) = stream.and_then(|stream| stream.group(name)) else {
+        return Ok(Reply::Int(0));
+    };
+    let ids = args.iter_from(3).map(|id| ids::parse(id, 0));
+    let ids = ids.collect::<Result<Vec<StreamId>, Error>>()?;
+    if !ids.iter().any(|id| group.pending_at(*id).is_some()) {
+        return Ok(Reply::Int(0));
+    }
+    let mut acknowledged = None;
+    if let Some(mut stream) = context.change::<Stream>(key)? {
+        acknowledged = stream.change_group(name, |group| {
+            let ids = ids.into_iter().filter(|id| group.acknowledge(*id));
+            ids.count()
+        });
+    }
+    Ok(Reply::count(acknowledged.unwrap_or(0)))
+}
+
+/// Which pending entries are asked for: `[IDLE min-idle-time] start end count [consumer]`.
+struct Filter<'a> {
+    idle_ms_min: u64,
+    from: StreamId,
+    to: StreamId,
+    count: usize,
+    consumer: Option<&'a [u8]>,
+}
+
+impl<'a> Filter<'a> {
+    fn parse(args: Args<'a>) -> Result<Filter<'a>, Error> {
+        let (mut idle_ms_min, mut at) = (0, 3);
+        if args.is(3, "idle") {
+            idle_ms_min = u64::try_from(integer(args.get(4))?).unwrap_or(0);
+            if args.len() < 8 {
+                return Err(Error::SYNTAX);
+            }
+            at = 5;
+        }
+        let count = usize::try_from(integer(args.get(at + 2))?).unwrap_or(0);
+        let (from, to) = ids::interval(args.get(at), args.get(at + 1))?;
+        Ok(Filter {
+            idle_ms_min,
+            from,
+            to,
+            count,
+            consumer: args.at(at + 3),
+        })
+    }
+}
+
+/// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
+pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let filter = match args.len() {
+        3 => None,
+        6..=9 => Some(Filter::parse(args)?),
+        _ => return Err(Error::SYNTAX),
+    };
+    let (context, now_ms) = (&*context, context.now_ms);
+    let stream = context.read::<Stream>(args.get(1))?;
+    let group = stream.and_then(|stream| stream.group(args.get(2)));
+    let group = group.ok_or_else(|| ids::no_group(args.get(1), args.get(2)))?;
+    let Some(filter) = filter else {
+        return Ok(summary(group));
+    };
+    let is_meant = |pending: &Pending| pending.is_idle_for(filter.idle_ms_min, now_ms);
+    let show = |pending: Pending| {
+        let idle_ms = match pending.is_released() {
+            true => -1,
+            false => now_ms.saturating_sub(pending.delivered_ms) as i64,
+        };
+        Reply::Array(vec![
+            ids::reply(pending.id),
+            Reply::bulk(group.consumer_of(pending)),
+            Reply::Int(idle_ms),
+            Reply::Int(pending.deliveries as i64),
+        ])
+    };
+    let all: Box<dyn Iterator<Item = Pending>> = match filter.consumer {
+        None => Box::new(group.pending_from(filter.from)),
+        Some(name) => match group.consumer(name) {
+            Some(consumer) => Box::new(group.pending_with(consumer, filter.from)),
+            None => return Ok(Reply::Array(Vec::new())),
+        },
+    };
+    let within = all.take_while(|pending| pending.id <= filter.to);
+    let meant = within.filter(is_meant).take(filter.count);
+    Ok(Reply::Array(meant.map(show).collect()))
+}
+
+/// How many entries are pending, between which ids, and with whom.
+fn summary(group: &Group) -> Reply<'_> {
+    let Some((first, last)) = group.pending_ends() else {
+        let nothing = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];
+        return Reply::Array(nothing);
+    };
+    let busy = group.consumers().filter(|consumer| consumer.pending() > 0);
+    let busy = busy.map(|consumer| {
+        let pending = Reply::BulkInt(consumer.pending() as i64);
+        Reply::Array(vec![Reply::bulk(&consumer.name), pending])
+    });
+    Reply::Array(vec![
+        Reply::count(group.pending()),
+        ids::reply(first),
+        ids::reply(last),
+        Reply::Array(busy.collect()),
+    ])
+}

@@ -1,0 +1,50 @@
+//! Parts of a stream by ids.
+
+use crate::command::context::Context;
+use crate::command::families::argument::integer;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::Stream;
+
+use super::ids;
+
+pub(super) fn xlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let stream = context.read::<Stream>(args.get(1))?;
+    Ok(Reply::count(stream.map_or(0, Stream::len)))
+}
+
+pub(super) fn xrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    range(context, args, false)
+}
+
+pub(super) fn xrevrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    range(context, args, true)
+}
+
+fn range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) -> Outcome<'k> {
+    let (from, to) = match is_backward {
+        false => (args.get(2), args.get(3)),
+        true => (args.get(3), args.get(2)),
+    };
+    let (from, to) = ids::interval(from, to)?;
+    let mut count = usize::MAX;
+    for at in (4..args.len()).step_by(2) {
+        let value = args.at(at + 1).filter(|_| args.is(at, "count"));
+        let value = integer(value.ok_or(Error::SYNTAX)?)?;
+        count = usize::try_from(value).unwrap_or(0);
+    }
+    let Some(stream) = context.read::<Stream>(args.get(1))? else {
+        return Ok(Reply::Array(Vec::new()));
+    };
+    if count == 0 {
+        return Ok(Reply::NullArray);
+    }
+    Ok(Reply::Array(match is_backward {
+        false => stream.range(from, to).take(count).map(ids::entry).collect(),
+        true => stream
+            .range_back(from, to)
+            .take(count)
+            .map(ids::entry)
+            .collect(),
+    }))
+}

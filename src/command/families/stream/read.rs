@@ -1,0 +1,88 @@
+//! `XREAD`: what came behind given ids, of several streams at once.
+//!
+//! Where there is nothing, a request with `BLOCK` waits as `blocking.rs` says.
+
+use crate::catalog::version;
+use crate::command::blocking::Waits;
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+use crate::value::{Stream, StreamId, ValueRef};
+
+use super::ids;
+use super::request::{Request, UNBALANCED, reply};
+
+/// Every reader may find something in a stream, since reading takes nothing away.
+pub(super) const WAITS: Waits = Waits {
+    timeout_ms: |args| Request::parse(args, false, 0).ok()?.timeout_ms,
+    keys: usize::MAX,
+    serves: |value, _| match value {
+        Some(ValueRef::Stream(stream)) if !stream.is_empty() => usize::MAX,
+        _ => 0,
+    },
+    line: |_| Vec::new(),
+    marks: false,
+    again: Some(again),
+    group_reader: None,
+};
+
+/// The arguments with the ids that `$` and `+` mean now: whatever comes from here on is behind them.
+fn again(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
+    let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
+    let request = Request::parse(args, false, context.now_ms);
+    for (key, id_at) in request.iter().flat_map(|request| request.streams(args)) {
+        let stream = context.peek::<Stream>(key).ok().flatten();
+        if let Ok(id) = id_of(stream, args.get(id_at)) {
+            words[id_at - 1] = ids::text(id);
+        }
+    }
+    words
+}
+
+/// The id behind which a stream is to be read: `$` is its last one; `+`, as in newer versions of Redis, the
+/// one before its newest entry.
+fn id_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
+    match id {
+        b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
+        b"+" => {
+            let newest = stream.and_then(Stream::last);
+            Ok(newest
+                .and_then(|newest| newest.id.previous())
+                .unwrap_or(StreamId::MIN))
+        }
+        b">" => Err(Error::fixed(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
+             <consumer> option.",
+        )),
+        id => ids::parse(id, 0),
+    }
+}
+
+pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let context = &*context;
+    let request = Request::parse(args, false, context.now_ms).map_err(|error| {
+        match error.0 == UNBALANCED[0] && context.since(version::SECOND) {
+            true => Error::fixed(
+                "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
+                 specified.",
+            ),
+            false => error,
+        }
+    })?;
+    let mut behind = Vec::with_capacity(request.keys);
+    for (key, id_at) in request.streams(args) {
+        behind.push(id_of(context.read::<Stream>(key)?, args.get(id_at))?);
+    }
+    let mut found = Vec::new();
+    for ((key, _), id) in request.streams(args).zip(behind) {
+        let (Some(stream), Some(from)) = (context.read::<Stream>(key)?, id.next()) else {
+            continue;
+        };
+        let entries = stream.range(from, StreamId::MAX).take(request.count);
+        let entries: Vec<Reply<'k>> = entries.map(ids::entry).collect();
+        if !entries.is_empty() {
+            found.push((key.to_vec(), Reply::Array(entries)));
+        }
+    }
+    Ok(reply(found, context.resp3))
+}

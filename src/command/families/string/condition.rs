@@ -1,0 +1,95 @@
+//! Conditions on the current value of a string: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`, and `DIGEST`.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::resp::{Args, Error, Reply};
+
+/// Hexadecimal digits of a digest.
+const DIGEST_LENGTH: usize = 16;
+
+/// What the current value is compared with, and which outcome lets the command proceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Equal,
+    NotEqual,
+    DigestEqual,
+    DigestNotEqual,
+}
+
+impl Comparison {
+    pub fn of_option(option: &[u8]) -> Option<Comparison> {
+        let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
+        if is(b"ifeq") {
+            Some(Comparison::Equal)
+        } else if is(b"ifne") {
+            Some(Comparison::NotEqual)
+        } else if is(b"ifdeq") {
+            Some(Comparison::DigestEqual)
+        } else if is(b"ifdne") {
+            Some(Comparison::DigestNotEqual)
+        } else {
+            None
+        }
+    }
+
+    /// Whether the condition holds for `value`. An absent key equals nothing.
+    ///
+    /// # Errors
+    /// `operand` is to be compared with a digest and has another length.
+    pub fn holds(self, value: Option<&[u8]>, operand: &[u8]) -> Result<bool, Error> {
+        let is_equal = match (value, self) {
+            (None, _) => false,
+            (Some(value), Comparison::Equal | Comparison::NotEqual) => value == operand,
+            (Some(_), _) if operand.len() != DIGEST_LENGTH => {
+                return Err(Error::fixed(
+                    "ERR must be exactly 16 hexadecimal characters",
+                ));
+            }
+            (Some(value), _) => digest_of(value).as_bytes().eq_ignore_ascii_case(operand),
+        };
+        Ok(is_equal == matches!(self, Comparison::Equal | Comparison::DigestEqual))
+    }
+}
+
+/// The 64-bit XXH3 hash in hexadecimal. Clients compute the same locally.
+fn digest_of(value: &[u8]) -> String {
+    format!("{:0DIGEST_LENGTH$x}", xxh3_64(value))
+}
+
+/// `DIGEST key`
+pub(super) fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let text = context.read_string(args.get(1))?;
+    Ok(text.map_or(Reply::Null, |text| {
+        Reply::bulk_owned(digest_of(&text.as_bytes()))
+    }))
+}
+
+/// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
+pub(super) fn delex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    match args.len() {
+        2 => return Ok(Reply::flag(context.remove(key))),
+        4 => {}
+        _ => return Err(Error::arity("delex")),
+    }
+    let Some(entry) = context.entry(key) else {
+        return Ok(Reply::Int(0));
+    };
+    let text = entry.string().ok_or(Error::fixed(
+        "ERR Key should be of string type if conditions are specified",
+    ))?;
+    let comparison = Comparison::of_option(args.get(2)).ok_or(Error::fixed(
+        "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
+    ))?;
+    let holds = comparison.holds(Some(&text.as_bytes()), args.get(3))?;
+    Ok(Reply::flag(holds && context.remove(key)))
+}
+
+/// `DELIFEQ key value`
+pub(super) fn delifeq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let text = context.peek_string(args.get(1))?;
+    let is_equal = text.is_some_and(|text| *text.as_bytes() == *args.get(2));
+    Ok(Reply::flag(is_equal && context.remove(args.get(1))))
+}

@@ -1,0 +1,289 @@
+//! What sets a string anew, and what takes one or moves its expiry.
+
+use crate::catalog::version;
+use crate::command::context::Context;
+use crate::command::expiry::{Unit, expiry_at};
+use crate::command::spec::{Outcome, Spec};
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::{StringRef, Text, Value};
+
+use super::condition::Comparison;
+
+/// Which command's options are parsed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Set,
+    /// `SET` at cluster version 1: its one comparison is `IFEQ`, once, and without `NX` or `XX`.
+    SetV1,
+    GetEx,
+    MSetEx,
+}
+
+/// Options of `SET`, `GETEX` and `MSETEX`.
+#[derive(Default)]
+struct Options<'a> {
+    only_absent: bool,
+    only_present: bool,
+    /// With its operand.
+    comparison: Option<(Comparison, &'a [u8])>,
+    get: bool,
+    keep_ttl: bool,
+    persist: bool,
+    expiry: Option<(Unit, &'a [u8])>,
+}
+
+impl<'a> Options<'a> {
+    /// Reads the options from argument `first` on. Those that contradict one another, or that the
+    /// command does not know, are a syntax error.
+    fn parse(args: Args<'a>, first: usize, form: Form) -> Result<Options<'a>, Error> {
+        let (writes, is_set) = (form != Form::GetEx, matches!(form, Form::Set | Form::SetV1));
+        let mut options = Options::default();
+        let mut at = first;
+        while at < args.len() {
+            let unit = Unit::of_option(args.get(at));
+            // Redis takes NX or XX after a comparison, and replicates the command in that form.
+            let takes_presence = writes && (form != Form::SetV1 || options.comparison.is_none());
+            if takes_presence && args.is(at, "nx") && !options.only_present {
+                options.only_absent = true;
+            } else if takes_presence && args.is(at, "xx") && !options.only_absent {
+                options.only_present = true;
+            } else if is_set && args.is(at, "get") {
+                options.get = true;
+            } else if writes && args.is(at, "keepttl") && options.expiry.is_none() {
+                options.keep_ttl = true;
+            } else if !writes && args.is(at, "persist") && options.expiry.is_none() {
+                options.persist = true;
+            } else if let (Some(unit), Some(time)) = (unit, args.at(at + 1))
+                && !options.keep_ttl
+                && !options.persist
+                && options.expiry.is_none_or(|(before, _)| before == unit)
+            {
+                options.expiry = Some((unit, time));
+                at += 1;
+            } else if let Some(comparison) = Comparison::of_option(args.get(at))
+                && let Some(operand) = args.at(at + 1)
+                && options.takes(comparison, form)
+            {
+                options.comparison = Some((comparison, operand));
+                at += 1;
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// Whether `comparison` may follow the options so far.
+    fn takes(&self, comparison: Comparison, form: Form) -> bool {
+        let before = self.comparison.map(|(before, _)| before);
+        let is_known = match form {
+            Form::Set => before.is_none_or(|before| before == comparison),
+            Form::SetV1 => before.is_none() && comparison == Comparison::Equal,
+            Form::GetEx | Form::MSetEx => false,
+        };
+        is_known && !self.only_absent && !self.only_present
+    }
+
+    /// Whether `NX` and `XX` allow writing a key that exists, or one that does not.
+    fn allows(&self, exists: bool) -> bool {
+        match exists {
+            true => !self.only_absent,
+            false => !self.only_present,
+        }
+    }
+
+    /// The expiry that they name, in Unix ms; 0 for none.
+    fn expires_at_ms(&self, now_ms: u64, command: &str) -> Result<u64, Error> {
+        self.expiry
+            .map_or(Ok(0), |(unit, time)| expiry_at(time, unit, now_ms, command))
+    }
+}
+
+/// Whether the request is a `SET` or `MSETEX` with `KEEPTTL`.
+pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
+    let options = match spec.name {
+        "set" => Options::parse(args, 3, Form::Set),
+        "msetex" => pairs_end(args).and_then(|end| Options::parse(args, end, Form::MSetEx)),
+        _ => return false,
+    };
+    options.is_ok_and(|options| options.keep_ttl)
+}
+
+/// Whether a `SET` request compares the current value.
+pub(in crate::command) fn compares(args: Args<'_>) -> bool {
+    Options::parse(args, 3, Form::Set).is_ok_and(|options| options.comparison.is_some())
+}
+
+pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    if args.len() == 3 {
+        context.gate().set_string(args.get(1), args.get(2));
+        return Ok(Reply::Ok);
+    }
+    let key = args.get(1);
+    let form = match context.since(version::SECOND) {
+        true => Form::Set,
+        false => Form::SetV1,
+    };
+    let options = Options::parse(args, 3, form)?;
+    if context.is_legacy && options.comparison.is_some() {
+        return Err(Error::SYNTAX);
+    }
+    let mut expires_at_ms = options.expires_at_ms(context.now_ms, "set")?;
+    let before = if options.get {
+        Some(
+            context
+                .read_string(key)?
+                .map(|text| text.reply().into_owned()),
+        )
+    } else {
+        None
+    };
+    let entry = context.peek_entry(key);
+    let mut is_allowed = options.allows(entry.is_some());
+    if is_allowed && let Some((comparison, operand)) = options.comparison {
+        // As in Redis, an absent key counts as no miss here.
+        let text = match entry {
+            Some(_) => context.read_string(key)?,
+            None => None,
+        };
+        is_allowed = comparison.holds(text.map(StringRef::as_bytes).as_deref(), operand)?;
+    }
+    if !is_allowed {
+        return Ok(before.flatten().unwrap_or(Reply::Null));
+    }
+    if options.keep_ttl {
+        expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
+    }
+    store(context, key, args.get(2), expires_at_ms);
+    Ok(match before {
+        Some(before) => before.unwrap_or(Reply::Null),
+        None => Reply::Ok,
+    })
+}
+
+/// Sets `key` to a string that is gone at `expires_at_ms` (0 = never), which may have passed.
+fn store(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64) {
+    if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
+        context.remove(key);
+    } else {
+        context.set(key, Value::String(Text::value(bytes)), expires_at_ms);
+    }
+}
+
+pub(super) fn setnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let is_absent = context.peek_entry(args.get(1)).is_none();
+    if is_absent {
+        store(context, args.get(1), args.get(2), 0);
+    }
+    Ok(Reply::flag(is_absent))
+}
+
+pub(super) fn setex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let expires_at_ms = expiry_at(args.get(2), Unit::Seconds, context.now_ms, "setex")?;
+    store(context, args.get(1), args.get(3), expires_at_ms);
+    Ok(Reply::Ok)
+}
+
+pub(super) fn psetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let expires_at_ms = expiry_at(args.get(2), Unit::Milliseconds, context.now_ms, "psetex")?;
+    store(context, args.get(1), args.get(3), expires_at_ms);
+    Ok(Reply::Ok)
+}
+
+pub(super) fn getset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let before = context
+        .read_string(args.get(1))?
+        .map(|text| text.reply().into_owned());
+    store(context, args.get(1), args.get(2), 0);
+    Ok(before.unwrap_or(Reply::Null))
+}
+
+pub(super) fn getdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let Some(text) = context.read_string(args.get(1))? else {
+        return Ok(Reply::Null);
+    };
+    let reply = text.reply().into_owned();
+    context.remove(args.get(1));
+    Ok(reply)
+}
+
+pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    let options = Options::parse(args, 2, Form::GetEx)?;
+    let Some(text) = context.read_string(key)? else {
+        return Ok(Reply::Null);
+    };
+    let now_ms = context.now_ms;
+    if let Some((unit, time)) = options.expiry {
+        let expires_at_ms = expiry_at(time, unit, now_ms, "getex")?;
+        if expires_at_ms <= now_ms {
+            let reply = text.reply().into_owned();
+            context.remove(key);
+            return Ok(reply);
+        }
+        context.set_expiry(key, expires_at_ms);
+    } else if options.persist {
+        context.set_expiry(key, 0);
+    }
+    let text = context.peek_string(key)?;
+    Ok(text.map_or(Reply::Null, StringRef::reply))
+}
+
+pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    check_pairs(args, "mset")?;
+    set_all(context, args);
+    Ok(Reply::Ok)
+}
+
+pub(super) fn msetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    check_pairs(args, "msetnx")?;
+    let mut keys = args.iter_from(1).step_by(2);
+    if keys.any(|key| context.peek_entry(key).is_some()) {
+        return Ok(Reply::Int(0));
+    }
+    set_all(context, args);
+    Ok(Reply::Int(1))
+}
+
+/// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all keys or none.
+pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let end = pairs_end(args)?;
+    let options = Options::parse(args, end, Form::MSetEx)?;
+    let mut expires_at_ms = options.expires_at_ms(context.now_ms, "msetex")?;
+    let keys_at = || (2..end).step_by(2);
+    if !keys_at().all(|at| options.allows(context.peek_entry(args.get(at)).is_some())) {
+        return Ok(Reply::Int(0));
+    }
+    for at in keys_at() {
+        if options.keep_ttl {
+            let entry = context.peek_entry(args.get(at));
+            expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
+        }
+        store(context, args.get(at), args.get(at + 1), expires_at_ms);
+    }
+    Ok(Reply::Int(1))
+}
+
+/// The position after the last key-value pair of `MSETEX`.
+fn pairs_end(args: Args<'_>) -> Result<usize, Error> {
+    let count = parse_int(args.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let end = 2 + 2 * count.ok_or(Error::fixed("ERR invalid numkeys value"))? as usize;
+    match end <= args.len() {
+        true => Ok(end),
+        false => Err(Error::fixed("ERR wrong number of key-value pairs")),
+    }
+}
+
+fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::arity(command));
+    }
+    Ok(())
+}
+
+fn set_all(context: &mut Context<'_>, args: Args<'_>) {
+    for at in (1..args.len()).step_by(2) {
+        context.gate().set_string(args.get(at), args.get(at + 1));
+    }
+}

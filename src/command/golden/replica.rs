@@ -1,0 +1,138 @@
+//! A second keyspace that is told what replicas of Redis are, and holds the same.
+
+use std::collections::BTreeMap;
+
+use crate::command::resolve;
+use crate::keyspace::{EntryRef, Propagated};
+use crate::resp::{Args, Decoded, Decoder};
+use crate::value::{StreamId, ValueRef};
+
+use super::{Scene, keyspaces};
+
+/// What a key holds, in texts that do not depend on how it came about; and its expiry.
+type Held = (Vec<Vec<u8>>, u64);
+
+/// A server that follows a [`Scene`].
+pub struct Replica(Scene);
+
+impl Replica {
+    pub fn new() -> Replica {
+        Replica(Scene::new())
+    }
+
+    /// Carries out what it is told of the last command.
+    ///
+    /// # Panics
+    /// When it is refused something, when Redis 7 does not know it, or when it does not hold the same behind it.
+    pub fn follow(&mut self, scene: &Scene, command: &[Vec<u8>]) {
+        let shown = |words: &[Vec<u8>]| -> Vec<String> {
+            let words = words.iter();
+            words.map(|word| word.escape_ascii().to_string()).collect()
+        };
+        let mut told = Vec::new();
+        for (db, bytes) in scene.passed.mutation_at(0) {
+            let mut decoder = Decoder::default();
+            assert_eq!(decoder.decode(bytes), Ok(Decoded::Request(bytes.len())));
+            let args = Args::new(bytes, decoder.spans());
+            if args.get(0) == Propagated::LOSSLESS {
+                continue;
+            }
+            told.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
+            let spec = resolve(args).expect("a command of the table");
+            let since: Vec<u32> = spec
+                .since
+                .split('.')
+                .map(|one| one.parse().unwrap())
+                .collect();
+            assert!(
+                since < vec![7, 1] || spec.name == "hpexpireat",
+                "{}",
+                spec.name
+            );
+            // Who reads all the time would have all of the stream sent each time.
+            let is_read = command[0].eq_ignore_ascii_case(b"xreadgroup");
+            assert!(!is_read || spec.name != "restore", "{:?}", shown(command));
+            // For what its source tells it, nothing is past its expiry. Consumers have their own times.
+            let is_of_stream = spec.name.starts_with('x');
+            (self.0.db, self.0.now_ms) = (db.into(), if is_of_stream { scene.now_ms } else { 0 });
+            let reply = self.0.run(args);
+            assert!(
+                !reply.starts_with(b"-"),
+                "{:?}: {:?}: {}",
+                shown(command),
+                told.iter().map(|one| shown(one)).collect::<Vec<_>>(),
+                reply.escape_ascii()
+            );
+        }
+        let (ours, theirs) = (held(scene), held(&self.0));
+        for key in ours.keys().chain(theirs.keys()) {
+            assert_eq!(
+                ours.get(key),
+                theirs.get(key),
+                "{key:?} behind {:?}, told as {:?}",
+                shown(command),
+                told.iter().map(|one| shown(one)).collect::<Vec<_>>()
+            );
+        }
+    }
+}
+
+fn held(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), Held> {
+    let databases = keyspaces(scene).flat_map(|keyspace| keyspace.databases().enumerate());
+    let entries = databases.flat_map(|(db, database)| {
+        let entries = database.table().iter();
+        entries.map(move |entry| {
+            let key = (db, entry.key().to_vec());
+            (key, (texts(entry), entry.expires_at_ms()))
+        })
+    });
+    entries.collect()
+}
+
+pub fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
+    let pair = |one: &[u8], other: &[u8]| [one, b"\0", other].concat();
+    let mut texts: Vec<Vec<u8>> = match entry.value() {
+        ValueRef::String(string) => vec![string.as_bytes().into_owned()],
+        ValueRef::List(list) => return list.iter().map(<[u8]>::to_vec).collect(),
+        ValueRef::Set(set) => set.iter().map(|one| one.to_bytes().into_owned()).collect(),
+        ValueRef::Hash(hash) => {
+            let fields = hash.iter().map(|(field, value)| {
+                let at = hash.expiry_ms(field).unwrap_or(0).to_string();
+                pair(&pair(field, value), at.as_bytes())
+            });
+            fields.collect()
+        }
+        ValueRef::SortedSet(set) => {
+            let members = set.iter();
+            members
+                .map(|(member, score)| pair(member, &score.to_le_bytes()))
+                .collect()
+        }
+        ValueRef::Stream(stream) => {
+            let id = |id: StreamId| format!("{}-{}", id.ms, id.seq).into_bytes();
+            let mut texts = vec![id(stream.last_id())];
+            for entry in stream.range(StreamId::MIN, StreamId::MAX) {
+                texts.push(id(entry.id));
+                texts.extend(entry.fields().map(|(field, value)| pair(field, value)));
+            }
+            for (name, group) in stream.groups() {
+                texts.push(pair(name, &id(group.last_id)));
+                // A replica gives released entries to the consumer with the empty name.
+                let named = group.consumers().filter(|one| !one.name.is_empty());
+                texts.extend(named.map(|one| pair(name, &one.name)));
+                for one in group.pending_from(StreamId::MIN) {
+                    let what = format!("{:?} {} {}", one.id, one.delivered_ms, one.deliveries);
+                    texts.push(pair(group.consumer_of(one), what.as_bytes()));
+                }
+            }
+            return texts;
+        }
+        ValueRef::Custom(own) => {
+            let mut bytes = Vec::new();
+            own.write(&mut bytes);
+            vec![bytes]
+        }
+    };
+    texts.sort();
+    texts
+}

@@ -1,0 +1,63 @@
+//! Keys that a read looks for in vain: what `notify-keyspace-events` tells in class `m`.
+//!
+//! Only the database knows of a look-up, and it counts no more than how many were in vain. So the keys
+//! that a command may read are looked at before it runs, where somebody asks for them.
+
+use crate::keyspace::Event;
+use crate::resp::Args;
+use crate::value::Text;
+
+use super::access::Access;
+use super::context::Context;
+use super::spec::{Group, Spec};
+
+/// Keys that were absent before a command which may read them.
+pub struct KeyMisses {
+    keys: Vec<Text>,
+    /// Look-ups that were in vain until then.
+    misses: u64,
+}
+
+impl KeyMisses {
+    /// Those of a command, where misses are asked for.
+    #[inline]
+    pub(super) fn asked_for(
+        spec: &Spec,
+        context: &Context<'_>,
+        args: Args<'_>,
+    ) -> Option<KeyMisses> {
+        // A script looks for nothing itself: the commands that it calls do.
+        let is_asked = context.sink.asks_for(Event::Missed) && spec.group != Group::Scripting;
+        is_asked.then(|| KeyMisses::before(spec, context, args))
+    }
+
+    /// Those of a command that is about to run.
+    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> KeyMisses {
+        let (first, rest) = Access::of(spec);
+        let mut keys = Vec::new();
+        let mut is_first = true;
+        spec.each_key(args, |at| {
+            let access = if is_first { first } else { rest };
+            is_first = false;
+            let may_read = access.reads() || access.varies() || spec.is_taking();
+            if may_read && context.peek_entry(args.get(at)).is_none() {
+                keys.push(Text::key(args.get(at)));
+            }
+        });
+        // As in Redis, which counts what `OBJECT` asks for and tells nobody.
+        if spec.name.starts_with("object|") {
+            keys.clear();
+        }
+        KeyMisses {
+            keys,
+            misses: context.database().lookups().1,
+        }
+    }
+
+    /// Those of them that the command has looked for.
+    pub fn missed(mut self, context: &Context<'_>) -> Vec<Text> {
+        let more = context.database().lookups().1.saturating_sub(self.misses);
+        self.keys.truncate(more as usize);
+        self.keys
+    }
+}

@@ -1,0 +1,279 @@
+//! `REPLICAOF`, and what it brings into the log: commands of a server that is followed, each batch with how far the
+//! cluster has come with them. Both are one mutation, so that a leader that takes over goes on exactly there.
+//!
+//! | argument of [`FOLLOW`] | meaning |
+//! |---|---|
+//! | 1 | number of the following that it belongs to |
+//! | 2 | how far the cluster has to be; else nothing of it happens |
+//! | 3 | how far it is then |
+//! | 4.. | commands, as `mutation` writes them |
+//!
+//! A write that cannot be logged is represented by a [`REFUSED`] command with a reason and a count, which every
+//! cluster version can apply. From version 2 on, the catalog counts these and the commands that fail here.
+//!
+//! Keys do not expire here meanwhile: the source says when one is gone, and may have kept it alive a moment before.
+
+use crate::catalog::{Change, Dropped, Phase, Reached, version};
+use crate::keyspace::Keyspace;
+use crate::resp::{Args, Error, Reply, parse_int};
+
+use super::context::Context;
+use super::eventual::is_of_no_database;
+use super::families::connection::{HELP, session};
+use super::mutation;
+use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
+use super::transaction::{EXEC, REFUSED, queued_command};
+
+/// Id of a step of a following.
+pub const FOLLOW: u16 = 794;
+
+const REPLICAOF: u16 = 790;
+const SLAVEOF: u16 = 791;
+
+/// How long somebody may take to say again that all keys may go, in ms.
+const ASKED_AGAIN_MS: u64 = 60_000;
+
+/// What a batch is refused with that another leader's has overtaken.
+pub const OVERTAKEN: &str = "OVERTAKEN";
+
+const STANDING: Flags = Flags::ADMIN
+    .or(Flags::NOSCRIPT)
+    .or(Flags::STALE)
+    .or(Flags::NO_ASYNC_LOADING);
+
+const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
+    Spec {
+        keys: Keys::None,
+        category: Category::NONE,
+        route: Route::Write,
+        since,
+        summary: "Follows another server, or stands on its own again.",
+        ..Spec::on_key(Group::Server, id, name, 3, STANDING)
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    spec(REPLICAOF, "replicaof", "5.0.0"),
+    spec(SLAVEOF, "slaveof", "1.0.0"),
+    Spec {
+        complexity: "O(N) where N is the size of the data.",
+        summary: "Sends all data.",
+        ..asked(792, "sync", 1, Flags::NO_ASYNC_LOADING.or(Flags::NO_MULTI))
+    },
+    Spec {
+        since: "2.8.0",
+        complexity: "O(N) where N is the size of the data, or of what was missed.",
+        summary: "Sends all data, or what was missed, and then every change.",
+        ..asked(
+            799,
+            "psync",
+            -3,
+            Flags::NO_ASYNC_LOADING.or(Flags::NO_MULTI),
+        )
+    },
+    Spec {
+        since: "3.0.0",
+        summary: "Says what the connection can take of the data.",
+        ..asked(793, "replconf", -1, HELP.or(Flags::ALLOW_BUSY))
+    },
+    Spec {
+        id: FOLLOW,
+        name: "__follow",
+        arity: -4,
+        flags: Flags::WRITE.or(Flags::NOSCRIPT),
+        version: version::FIRST,
+        complexity: "That of the commands.",
+        summary: "Carries out what a server that is followed has sent. Internal.",
+        ..spec(FOLLOW, "__follow", "7.2.0")
+    },
+];
+
+/// What is answered by the core of the connection.
+const fn asked(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
+    session(
+        id,
+        name,
+        arity,
+        flags.or(Flags::ADMIN).or(Flags::NOSCRIPT),
+        Group::Server,
+        "",
+    )
+}
+
+/// Whether a command runs here, with every key at hand.
+pub fn is_following(spec: &Spec) -> bool {
+    matches!(spec.id, FOLLOW | REPLICAOF | SLAVEOF)
+}
+
+/// Whether a command may be written while the cluster follows another server. What the log removes by itself
+/// is none: nobody proposes it then.
+pub fn may_write(spec: &Spec) -> bool {
+    is_following(spec) || spec.name.starts_with("__") && spec.id != EXEC
+}
+
+/// Whether a client's logged command is refused as a whole while the cluster follows another server.
+pub fn is_refused_by_replica(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
+    if spec.id != EXEC || cluster_version < version::SECOND {
+        return spec.flags.has(Flags::WRITE) && !may_write(spec);
+    }
+    // A script in a transaction is refused only if it writes, as it is outside of one.
+    let (mut spans, mut inner) = (Vec::new(), Vec::new());
+    let args = mutation::head(command).and_then(|head| mutation::args(command, head, &mut spans));
+    args.is_none_or(|args| {
+        args.iter_from(2).any(|queued| {
+            queued_command(queued, &mut inner)
+                .is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
+        })
+    })
+}
+
+/// The reply to such a command.
+pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
+    match spec.id == EXEC && cluster_version >= version::SECOND {
+        true => Error::new(format!(
+            "EXECABORT Transaction discarded because of: {}",
+            READ_ONLY.0
+        )),
+        false => READ_ONLY,
+    }
+}
+
+/// The command that represents dropped writes in a step.
+pub fn dropped_writes(reason: &str, count: u64) -> Vec<u8> {
+    let (mut command, count) = (Vec::new(), count.to_string());
+    let arguments = [reason.as_bytes(), count.as_bytes()];
+    mutation::write_slices(&mut command, REFUSED, mutation::MANY, 0, &arguments);
+    command
+}
+
+/// What a client is told whose write is refused.
+pub const READ_ONLY: Error = Error::fixed("READONLY You can't write against a read only replica.");
+
+/// Runs one of these commands. `run` runs one inside it.
+pub(super) fn run(
+    spec: &Spec,
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
+) -> Outcome<'static> {
+    match spec.id {
+        FOLLOW => step(context, args, run),
+        _ => replica_of(context, args),
+    }
+}
+
+fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
+    let source = context.latest_catalog().source().cloned();
+    if args.is(1, "no") && args.is(2, "one") {
+        if let Some(source) = source.filter(|source| source.is_followed()) {
+            let reached = Reached {
+                phase: Phase::Left,
+                ..source.reached
+            };
+            context.change_catalog(Change::reach(&reached))?;
+        }
+        return Ok(Reply::Ok);
+    }
+    let port = parse_int(args.get(2)).and_then(|port| u16::try_from(port).ok());
+    let port = port.filter(|port| *port != 0);
+    let port = port.ok_or(Error::fixed("ERR Invalid master port"))?;
+    let host = std::str::from_utf8(args.get(1)).ok();
+    let host = host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace));
+    let host = host.ok_or(Error::fixed("ERR Invalid master host"))?;
+    if source.is_some_and(|one| one.is_followed() && one.host == host && one.port == port) {
+        return Ok(Reply::Simple("OK Already connected to specified master"));
+    }
+    let keyspaces = std::iter::once(&*context.keyspace).chain(&*context.others);
+    let databases = keyspaces.flat_map(Keyspace::databases);
+    let keys: usize = databases.map(|database| database.len()).sum();
+    let is_asked_again = context
+        .latest_catalog()
+        .asked_to_follow()
+        .is_some_and(|asked| {
+            (asked.0, asked.1) == (host, port) && context.now_ms < asked.2 + ASKED_AGAIN_MS
+        });
+    if keys > 0 && !is_asked_again {
+        context.change_catalog(Change::ask_to_follow(host, port, context.now_ms))?;
+        return Err(Error::new(format!(
+            "ERR the {keys} keys that are here would be replaced with those of {host}:{port}: say it once \
+             more within a minute, and they are"
+        )));
+    }
+    // Positions of the log are unlike each other.
+    context.change_catalog(Change::follow(host, port, context.version))?;
+    Ok(Reply::Ok)
+}
+
+/// Answers how many commands failed, and the first such error. From cluster version 2 on also the catalog's row of
+/// dropped writes, if there is one.
+fn step(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
+) -> Outcome<'static> {
+    let source = context.latest_catalog().source().filter(|source| {
+        let number = parse_int(args.get(1)).map(|number| number as u64);
+        source.is_followed()
+            && Some(source.number) == number
+            && source.reached.to_string().as_bytes() == args.get(2)
+    });
+    let Some(source) = source else {
+        return Err(Error::new(format!(
+            "{OVERTAKEN} the cluster is elsewhere by now"
+        )));
+    };
+    let reached = Reached::read(args.get(3));
+    let reached = reached.ok_or(Error::fixed("ERR no such place of a source"))?;
+    let counts = context.since(version::SECOND);
+    let begins_full_sync = reached.phase == Phase::Loading && reached != source.reached;
+    let (mut dropped, offset) = match counts && begins_full_sync {
+        true => (Some(Dropped::default()), 0),
+        false => (source.dropped.clone(), source.reached.offset),
+    };
+    let mut count = |reason: &str, writes: u64| {
+        if let Some(dropped) = &mut dropped {
+            dropped.add(reason, writes, offset);
+        }
+    };
+    let (mut failed, mut first, mut spans) = (0, None, Vec::new());
+    let now_ms = context.now_ms;
+    context.keys_ms = 0;
+    for command in args.iter_from(4) {
+        let Some((spec, db, args)) = queued_command(command, &mut spans) else {
+            return Err(Error::fixed("ERR unreadable command of a source"));
+        };
+        if counts && spec.id == REFUSED {
+            let writes = args.at(2).and_then(parse_int).unwrap_or(1);
+            count(&String::from_utf8_lossy(args.get(1)), writes as u64);
+            continue;
+        }
+        // Clients would never see the keys: an eventual database is not in the log.
+        let has_database = || !spec.publishes() && !is_of_no_database(spec);
+        if counts && context.latest_catalog().is_eventual(db.into()) && has_database() {
+            count(&format!("database {db} is eventual here"), 1);
+            continue;
+        }
+        // Consumers of streams have their own times.
+        let has_times = spec.group == Group::Stream;
+        context.now_ms = if has_times { now_ms } else { 0 };
+        if let Reply::Error(error) = run(context, spec, db, args) {
+            failed += 1;
+            first.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));
+            // The rest of the error may quote keys, which INFO must not show.
+            let code = error.0.split(' ').next().unwrap_or_default();
+            count(&format!("'{}' failed with {code}", spec.name), 1);
+        }
+    }
+    (context.now_ms, context.keys_ms) = (now_ms, now_ms);
+    let mut change = Change::reach(&reached);
+    let mut reply = vec![
+        Reply::Int(failed),
+        first.map_or(Reply::Null, Reply::bulk_owned),
+    ];
+    if let Some(dropped) = &dropped {
+        change = change.with_dropped(dropped);
+        reply.push(Reply::bulk_owned(dropped.to_string()));
+    }
+    context.change_catalog(change)?;
+    Ok(Reply::Array(reply))
+}

@@ -1,0 +1,412 @@
+//! What a script may call, and which keys it may touch.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use crate::acl::{Permission, User};
+use crate::catalog::{Catalog, Undeclared, version};
+use crate::limits::DATABASES;
+use crate::lua::Server;
+use crate::resp::{Args, Error, Protocol, Reply, parse_int};
+use crate::slot::slot_of;
+
+use super::census::{Census, Tally};
+use super::context::Context;
+use super::eventual::refused_by_eventual;
+use super::families::pubsub::{Fanout, SPUBLISH};
+use super::introspect::command_at;
+use super::permission::permits;
+use super::replicaof::READ_ONLY;
+use super::resolve::resolve;
+use super::runner::Listener;
+use super::script_cost::Sizes;
+use super::spec::{Flags, Outcome, Reach, Route, Spec};
+use super::table::by_name;
+use super::transaction::each_place;
+
+/// What a script has at hand besides its context.
+pub(super) trait Inner {
+    /// Runs a command inside the one that has the context.
+    fn run(
+        &mut self,
+        context: &mut Context<'_>,
+        spec: &'static Spec,
+        db: u8,
+        args: Args<'_>,
+    ) -> Reply<'static>;
+
+    /// Tells what the outer command has changed by itself.
+    fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
+
+    /// Who hears what the script does.
+    fn listener(&mut self) -> &mut dyn Listener;
+}
+
+/// Which keys a script may touch.
+pub(super) enum Allowed<'a> {
+    All,
+    /// Those of these slots, and no command on more.
+    Slots(Vec<u16>),
+    /// These, in this database.
+    Named(u8, &'a [&'a [u8]]),
+}
+
+impl<'a> Allowed<'a> {
+    /// What the catalog says of a script that names `keys`, and what is at hand for it.
+    pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> Allowed<'a> {
+        // A read that was sent to one shard has no other at hand, whatever has become of the setting.
+        let is_alone = context.others.is_empty() && context.shards > 1;
+        if catalog.is_eventual(context.db) {
+            return Allowed::Named(context.db as u8, keys);
+        }
+        match catalog.undeclared_keys() {
+            Undeclared::All if !is_alone => Allowed::All,
+            Undeclared::Slot => Allowed::Slots(keys.iter().map(|key| slot_of(key)).collect()),
+            _ => Allowed::Named(context.db as u8, keys),
+        }
+    }
+
+    fn has(&self, db: u8, key: &[u8]) -> bool {
+        match self {
+            Allowed::All => true,
+            Allowed::Slots(slots) => slots.contains(&slot_of(key)),
+            Allowed::Named(of, keys) => *of == db && keys.contains(&key),
+        }
+    }
+
+    /// Whether a command may run that touches keys besides those it names.
+    fn has_reach(&self, reach: Reach) -> bool {
+        match self {
+            Allowed::All => true,
+            Allowed::Slots(_) => reach <= Reach::Slot,
+            Allowed::Named(..) => reach == Reach::Named,
+        }
+    }
+}
+
+/// The server as a script sees it.
+pub(super) struct Calls<'s, 'c> {
+    context: &'s mut Context<'c>,
+    inner: &'s mut dyn Inner,
+    allowed: Allowed<'s>,
+    no_writes: bool,
+    /// It may call what takes memory though that is full.
+    may_grow: bool,
+    /// The database that the script has selected; its connection's stays.
+    db: u8,
+    /// See [`Server::work`].
+    work: u64,
+    /// Of the `EVAL` or `FCALL`.
+    args: Args<'s>,
+    /// Read on first use.
+    census: Option<Census<'s>>,
+}
+
+impl<'s, 'c> Calls<'s, 'c> {
+    pub fn new(
+        context: &'s mut Context<'c>,
+        inner: &'s mut dyn Inner,
+        args: Args<'s>,
+        allowed: Allowed<'s>,
+        no_writes: bool,
+        allows_full_memory: bool,
+    ) -> Calls<'s, 'c> {
+        Calls {
+            db: context.db as u8,
+            may_grow: allows_full_memory || !context.is_memory_full,
+            context,
+            inner,
+            allowed,
+            no_writes,
+            work: 0,
+            args,
+            census: None,
+        }
+    }
+
+    fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
+        let spec = self.find(args)?;
+        let is_v1 = !self.context.since(version::SECOND);
+        // `WAITAOF` has the flag as in Redis 7.2, and is allowed as in later releases.
+        if spec.flags.has(Flags::NOSCRIPT) && (is_v1 || spec.name != "waitaof") {
+            return Err(NOT_ALLOWED);
+        }
+        if let Some(user) = self.context.user.clone()
+            && let Err(denied) = permits(&user, spec, args)
+        {
+            self.inner.listener().denied(&user, denied, spec, args);
+            return Err(denied.error_in_script(&user, spec));
+        }
+        if self.no_writes && spec.flags.has(Flags::WRITE) {
+            return Err(NO_WRITES);
+        }
+        let is_eventual = self.context.catalog.is_eventual(self.db.into());
+        if spec.writes()
+            && !is_eventual
+            && self.context.latest_catalog().follows()
+            && !self.context.is_from_source()
+        {
+            return Err(READ_ONLY);
+        }
+        if spec.route == Route::Session {
+            return self.run_without_keys(spec, args);
+        }
+        if is_eventual && let Some(error) = refused_by_eventual(spec, args) {
+            return Err(error);
+        }
+        if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
+            return Err(Error::OUT_OF_MEMORY);
+        }
+        // One that has begun to write is not stopped halfway.
+        self.may_grow |= spec.flags.has(Flags::WRITE);
+        if !matches!(self.allowed, Allowed::All) {
+            self.look_at_keys(spec, args)?;
+        }
+        let (context, db) = (&*self.context, self.db);
+        // Flagged as fast in Redis, though they may hash a whole value.
+        let is_fast = spec.flags.has(Flags::FAST) && !matches!(spec.name, "digest" | "delex");
+        self.work = match (is_fast, is_v1) {
+            (true, _) => 0,
+            (false, true) => Sizes { context, db }.work_v1(spec, args),
+            (false, false) => Sizes { context, db }.work_before(spec, args),
+        };
+        self.inner.listener().script_calls(db, spec, args);
+        (self.context.in_script, self.context.sink.scanned) = (true, 0);
+        let reply = self.inner.run(self.context, spec, db, args);
+        self.context.in_script = false;
+        if !is_fast && !is_v1 {
+            let context = &*self.context;
+            self.work += Sizes { context, db }.work_after(spec, args, &reply);
+        }
+        Ok(reply)
+    }
+
+    /// The command that a script names, among those of the cluster's version.
+    fn find(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
+        let is_known = |spec: &Spec| self.context.since(spec.version);
+        match resolve(args) {
+            Ok(spec) if is_known(spec) => Ok(spec),
+            Err(error)
+                if error.0.starts_with("ERR wrong number")
+                    && by_name(args.get(0)).is_some_and(is_known) =>
+            {
+                Err(WRONG_ARITY)
+            }
+            _ => Err(Error::fixed("ERR Unknown Redis command called from script")),
+        }
+    }
+
+    /// Runs `act` where a key lies that the outer command, `spec`, looks at or changes by itself.
+    ///
+    /// # Errors
+    /// It may not touch the key, or not change it.
+    pub fn at_key<R>(
+        &mut self,
+        (spec, args): (&Spec, Args<'_>),
+        key: &[u8],
+        writes: bool,
+        act: impl FnOnce(&mut Context<'_>) -> R,
+    ) -> Result<R, Error> {
+        // Who changes a state sees it.
+        let may_touch = |user: &User| {
+            let mut selectors = user.selectors().iter();
+            selectors.any(|one| {
+                one.may_run(spec.id, args.at(1))
+                    && one.may_touch(key, Permission::READ)
+                    && (!writes || one.may_touch(key, Permission::WRITE))
+            })
+        };
+        if !self.context.user.as_deref().is_none_or(may_touch) {
+            return Err(Error::fixed(
+                "NOPERM No permissions to access a key that the command uses",
+            ));
+        }
+        if writes {
+            self.may_write()?;
+            if !self.may_grow {
+                return Err(Error::OUT_OF_MEMORY);
+            }
+        }
+        if !self.allowed.has(self.db, key) {
+            let shown = String::from_utf8_lossy(key);
+            return Err(not_declared(&format!("the key '{shown}'")));
+        }
+        let db = usize::from(self.db);
+        // Whatever the application does, every keyspace is in its place again behind it.
+        let ran = self.context.at(key, |context| {
+            let selected = std::mem::replace(&mut context.db, db);
+            let ran = catch_unwind(AssertUnwindSafe(|| act(context)));
+            context.db = selected;
+            ran
+        });
+        self.inner.changed(self.context, spec, args);
+        ran.or_else(|panic| resume_unwind(panic))
+    }
+
+    /// # Errors
+    /// Nothing may be written here.
+    fn may_write(&self) -> Result<(), Error> {
+        if self.no_writes {
+            return Err(NO_WRITES);
+        }
+        match self.context.latest_catalog().follows() {
+            true => Err(READ_ONLY),
+            false => Ok(()),
+        }
+    }
+
+    /// # Errors
+    /// Where a command would touch a key that the script may not.
+    fn look_at_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+        let mut undeclared = None;
+        let catalog = self.context.latest_catalog();
+        let reach = each_place(catalog, spec, self.db, args, &mut |db, key| {
+            if !self.allowed.has(db, key) {
+                undeclared.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
+            }
+        });
+        let what = match undeclared {
+            Some(key) => format!("the key '{key}'"),
+            None if !self.allowed.has_reach(reach) => "keys".to_string(),
+            None => return Ok(()),
+        };
+        Err(not_declared(&what))
+    }
+
+    fn run_without_keys(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
+        let timing = self.inner.listener().begin(spec, args);
+        let reply = self.answer(spec, args)?;
+        let listener = self.inner.listener();
+        listener.script_calls(self.db, spec, args);
+        listener.ended(spec, args, timing, &reply);
+        Ok(reply)
+    }
+
+    /// The sum of these tallies for a channel, by the census of the script.
+    fn subscribers(&mut self, channel: &[u8], tallies: &[Tally]) -> i64 {
+        let Some(bytes) = self.context.census else {
+            return 1;
+        };
+        let census = self
+            .census
+            .get_or_insert_with(|| Census::read(bytes, self.args));
+        census.subscribers(channel, tallies)
+    }
+
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
+        if self.no_writes {
+            return Err(NO_WRITES);
+        }
+        // A script that was logged just before its database became eventual runs on every replica.
+        let is_origin = self.context.publishes;
+        let fanout = match self.context.catalog.is_eventual(self.db.into()) {
+            true => is_origin.then_some(Fanout::Cluster),
+            false => Some(Fanout::Replica { is_origin }),
+        };
+        if let Some(fanout) = fanout {
+            self.inner.listener().publish(spec, args, fanout);
+        }
+        let tallies: &[Tally] = match spec.id {
+            SPUBLISH => &[Tally::Shard],
+            _ => &[Tally::Channel, Tally::Pattern],
+        };
+        Ok(Reply::Int(self.subscribers(args.get(1), tallies)))
+    }
+
+    /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
+    fn count_subscribers(&mut self, args: Args<'_>, tally: Tally) -> Reply<'static> {
+        let pairs = args.iter_from(2).flat_map(|channel| {
+            let count = self.subscribers(channel, &[tally]);
+            [Reply::bulk_owned(channel), Reply::Int(count)]
+        });
+        Reply::Array(pairs.collect())
+    }
+
+    /// The commands that are not on keys, as far as every replica answers alike.
+    fn answer(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<Reply<'static>, Error> {
+        Ok(match spec.name {
+            "ping" if args.len() > 2 => return Err(WRONG_ARITY),
+            "ping" => match args.at(1) {
+                Some(text) => Reply::bulk_owned(text),
+                None => Reply::Simple("PONG"),
+            },
+            "echo" => Reply::bulk_owned(args.get(1)),
+            "select" => {
+                let db = parse_int(args.get(1)).ok_or(Error::NOT_INTEGER)?;
+                if !(0..DATABASES as i64).contains(&db) {
+                    return Err(Error::fixed("ERR DB index is out of range"));
+                }
+                self.context.refuse_other_kind(db as usize)?;
+                self.db = db as u8;
+                Reply::Ok
+            }
+            "time" => {
+                let now_ms = self.context.now_ms;
+                let parts = [now_ms / 1000, now_ms % 1000 * 1000];
+                Reply::bulks(parts.map(|part| part.to_string()))
+            }
+            name if name.starts_with("command") => {
+                command_at(args, self.context.catalog.version())?
+            }
+            _ if !self.context.since(version::SECOND) => return Err(NOT_ALLOWED),
+            "publish" | "spublish" => self.publish(spec, args)?,
+            "pubsub|numsub" => self.count_subscribers(args, Tally::Channel),
+            "pubsub|shardnumsub" => self.count_subscribers(args, Tally::Shard),
+            "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
+            // They do not block in a script, and who has acknowledged what differs from node to node.
+            "wait" => check_wait(args).map(|()| Reply::Int(0))?,
+            "waitaof" => check_wait(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
+            _ => return Err(NOT_ALLOWED),
+        })
+    }
+}
+
+/// The arguments of `WAIT` and `WAITAOF`: numbers, the last of which is a timeout.
+fn check_wait(args: Args<'_>) -> Result<(), Error> {
+    let numbers: Option<Vec<i64>> = args.iter_from(1).map(parse_int).collect();
+    match numbers.ok_or(Error::NOT_INTEGER)?[..] {
+        [.., ..0] => Err(Error::fixed("ERR timeout is negative")),
+        _ => Ok(()),
+    }
+}
+
+fn not_declared(what: &str) -> Error {
+    Error::new(format!(
+        "ERR Script attempted to access {what} that it does not declare: name them behind numkeys, or set \
+         script-undeclared-keys to yes"
+    ))
+}
+
+const NO_WRITES: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
+const NOT_ALLOWED: Error = Error::fixed("ERR This Redis command is not allowed from script");
+const WRONG_ARITY: Error =
+    Error::fixed("ERR Wrong number of args calling Redis command from script");
+
+impl Server for Calls<'_, '_> {
+    fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
+        let before = self.context.resp3;
+        self.context.resp3 = protocol == Protocol::Resp3;
+        let reply = self.run(args).unwrap_or_else(Reply::Error);
+        self.context.resp3 = before;
+        reply
+    }
+
+    fn work(&mut self) -> u64 {
+        std::mem::take(&mut self.work)
+    }
+
+    fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
+        let spec = self.find(args)?;
+        let user = self.context.user.as_deref();
+        Ok(user.is_none_or(|user| permits(user, spec, args).is_ok()))
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        let text = String::from_utf8_lossy(text);
+        match level {
+            0 => tracing::debug!("a script says: {text}"),
+            1 => tracing::debug!("a script says: {text}"),
+            2 => tracing::info!("a script says: {text}"),
+            _ => tracing::warn!("a script says: {text}"),
+        }
+    }
+}

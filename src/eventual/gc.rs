@@ -1,0 +1,273 @@
+//! How keys go that nobody deletes, and how deletes are forgotten. All of it in steps of a turn.
+
+use crate::command::Spec;
+use crate::keyspace::{Change, EntryRef, Events, WriteHandle};
+use crate::limits::{
+    DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
+    EVENTUAL_FORGOTTEN_AFTER_MS, EVENTUAL_FORGOTTEN_STEP_MAX, EVENTUAL_STEP_KEYS,
+};
+use crate::resp::Args;
+use crate::slot::slot_of;
+
+use super::Stamp;
+use super::metadata::Gone;
+use super::replica::Replica;
+use super::state::{State, Times};
+
+impl Replica {
+    /// Removes keys that are past their expiry, as far as `looks` looks bring it: 0 are left where there may be
+    /// more. Answers what changed, of the events that are `heard`.
+    pub fn expire(&mut self, now_ms: u64, looks: &mut usize, heard: Events) -> Vec<Change> {
+        self.sink.ask(heard);
+        let databases = self.databases;
+        for db in (0..DATABASES).filter(|db| databases >> db & 1 != 0) {
+            for key in self.keyspace.db_mut(db).take_due(now_ms, looks) {
+                let key = &*key.as_bytes();
+                let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
+                let metadata = &mut self.metadata_by_db[db];
+                let entry = database.table().get(hash, key);
+                let Some(times) = entry.map(|entry| metadata.times_of(hash, entry)) else {
+                    continue;
+                };
+                if !WriteHandle::new(database, &mut self.sink, db, now_ms, 0).remove_expired(key) {
+                    continue;
+                }
+                // What all nodes know alike leaves all of them without a word.
+                let is_known = times.newest <= self.forgotten;
+                let was_changed = metadata.beside.remove(&hash).is_some();
+                if self.has_peers && (was_changed || !is_known) {
+                    self.bury(db as u8, hash, slot_of(key), times);
+                }
+            }
+        }
+        self.sink.take()
+    }
+
+    /// Removes the oldest keys, until about `bytes` bytes are free or it has taken long: of those that `expire`
+    /// alone, where only these may go. The other nodes do the same. Answers what changed, and how many bytes it
+    /// freed: 0 where no key may go.
+    pub fn evict(
+        &mut self,
+        bytes: u64,
+        expire: bool,
+        now_ms: u64,
+        heard: Events,
+    ) -> (Vec<Change>, u64) {
+        self.sink.ask(heard);
+        if expire {
+            return self.evict_volatile(bytes, now_ms);
+        }
+        let mut freed = 0;
+        for _ in 0..EVENTUAL_EVICTION_STEPS {
+            let is_sweeping = self.metadata_by_db.iter().any(|one| one.sweep.is_some());
+            if freed >= bytes || !is_sweeping && !self.lift_floor() {
+                break;
+            }
+            freed = freed.max(1) + self.sweep_step(now_ms);
+        }
+        (self.sink.take(), freed)
+    }
+
+    /// Raises the floor of a database to where it takes about one key in sixteen: of eviction, nothing has to be
+    /// remembered but that. Answers whether there are any keys.
+    fn lift_floor(&mut self) -> bool {
+        let Some(db) = self.draw_database(false) else {
+            return false;
+        };
+        let (seed, metadata) = (self.rng.number(), &self.metadata_by_db[db]);
+        let database = self.keyspace.db(db);
+        let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
+        let begun =
+            |entry: &EntryRef<'_>| metadata.last_begun(self.hasher.hash(entry.key()), *entry);
+        let mut begun: Vec<Stamp> = sample.iter().map(begun).collect();
+        begun.sort_unstable();
+        if let Some(floor) = begun.get(begun.len() / 16).copied() {
+            self.raise_floor(db as u8, floor);
+        }
+        true
+    }
+
+    /// As [`Replica::evict`], of keys that expire. Each is remembered, as a floor would take the others, too.
+    fn evict_volatile(&mut self, bytes: u64, now_ms: u64) -> (Vec<Change>, u64) {
+        let (mut freed, mut evicted) = (0, 0);
+        for _ in 0..DATABASES {
+            let Some(db) = self.draw_database(true) else {
+                break;
+            };
+            while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
+                let (database, seed) = (self.keyspace.db_mut(db), self.rng.number());
+                let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE, true, seed);
+                sample.sort_by_key(|entry| entry.version());
+                sample.dedup_by_key(|entry| entry.address());
+                let oldest = sample.iter().take(sample.len().div_ceil(8));
+                let oldest = oldest.map(|entry| (entry.key().to_vec(), entry.bytes() as u64));
+                let oldest: Vec<(Vec<u8>, u64)> = oldest.collect();
+                if oldest.is_empty() {
+                    break;
+                }
+                for (key, bytes) in oldest {
+                    freed += bytes;
+                    evicted += 1;
+                    self.evict_one(db, &key, now_ms);
+                }
+            }
+        }
+        (self.sink.take(), freed)
+    }
+
+    /// A database, each key as likely as any other.
+    fn draw_database(&mut self, expire: bool) -> Option<usize> {
+        let count = |replica: &Replica, db: usize| match expire {
+            true => replica.keyspace.db(db).volatile(),
+            false => replica.keyspace.db(db).len(),
+        };
+        let all: usize = (0..DATABASES).map(|db| count(self, db)).sum();
+        if all == 0 {
+            return None;
+        }
+        let mut place = self.rng.below(all);
+        (0..DATABASES).find(|db| match place.checked_sub(count(self, *db)) {
+            Some(rest) => {
+                place = rest;
+                false
+            }
+            None => true,
+        })
+    }
+
+    /// Takes a key out as if its time had come now.
+    fn evict_one(&mut self, db: usize, key: &[u8], now_ms: u64) {
+        let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
+        let metadata = &mut self.metadata_by_db[db];
+        let Some(entry) = database.table().get(hash, key) else {
+            return;
+        };
+        let (times, version) = (metadata.times_of(hash, entry), entry.version());
+        WriteHandle::new(database, &mut self.sink, db, now_ms, version).evict(key, version);
+        metadata.beside.remove(&hash);
+        if self.has_peers {
+            metadata.changed.insert(hash);
+            let gone = Times {
+                touched: Stamp::at(now_ms).max(times.newest).next(),
+                expires_at_ms: 1,
+                ..times
+            };
+            self.bury(db as u8, hash, slot_of(key), gone);
+        }
+    }
+
+    /// Forgets deletes that came before `before_ms` of the steady clock, which every node has: looks at one in 64 of
+    /// all. Answers up to which stamp deletes are forgotten.
+    pub fn forget(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
+        let before_s = (before_ms / 1000) as u32;
+        let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_FORGOTTEN_AFTER_MS));
+        let is_old = |one: &Gone| one.since_s < before_s && one.newest() < newest;
+        let all: usize = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.gone.len())
+            .sum();
+        let mut left = (all / 64).clamp(EVENTUAL_STEP_KEYS, EVENTUAL_FORGOTTEN_STEP_MAX);
+        for _ in 0..DATABASES {
+            let (db, place) = self.forgetting;
+            let gone = &mut self.metadata_by_db[db].gone;
+            let seen: Vec<u64> = { gone.range(place..).take(left) }
+                .map(|(place, _)| *place)
+                .collect();
+            for place in &seen {
+                if let Some(one) = gone.get(place).copied().filter(is_old) {
+                    gone.remove(place);
+                    self.forgotten = self.forgotten.max(one.newest());
+                }
+            }
+            left -= seen.len();
+            if left == 0 {
+                let next = seen.last().and_then(|last| last.checked_add(1));
+                self.forgetting = next.map_or(((db + 1) % DATABASES, 0), |next| (db, next));
+                break;
+            }
+            self.forgetting = ((db + 1) % DATABASES, 0);
+        }
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::ForgetDeletes) {
+            self.metadata_by_db
+                .iter_mut()
+                .for_each(|metadata| metadata.gone.clear());
+            self.forgotten = Stamp::default();
+        }
+        self.forgotten
+    }
+
+    /// Another node was emptied up to here.
+    pub(super) fn raise_floor(&mut self, db: u8, floor: Stamp) {
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        if floor <= metadata.floor {
+            return;
+        }
+        metadata.floor = floor;
+        // From the start, where one is under way.
+        metadata.sweep = Some(0);
+    }
+
+    /// Goes on with removing what lies below a floor. Answers what changed, and whether there is more to do.
+    pub fn sweep(&mut self, now_ms: u64, heard: Events) -> (Vec<Change>, bool) {
+        if self.metadata_by_db.iter().all(|one| one.sweep.is_none()) {
+            return (Vec::new(), false);
+        }
+        self.sink.ask(heard);
+        self.sweep_step(now_ms);
+        (self.sink.take(), true)
+    }
+
+    /// Answers how many bytes are free now that were not.
+    fn sweep_step(&mut self, now_ms: u64) -> u64 {
+        let Some(db) = self
+            .metadata_by_db
+            .iter()
+            .position(|one| one.sweep.is_some())
+        else {
+            return 0;
+        };
+        let (metadata, database) = (&self.metadata_by_db[db], self.keyspace.db(db));
+        let (bytes, mut below) = (database.bytes(), Vec::new());
+        let from = metadata.sweep.unwrap_or(0);
+        let next = database.table().scan(from, EVENTUAL_STEP_KEYS, |entry| {
+            let hash = self.hasher.hash(entry.key());
+            if metadata.times_of(hash, entry).written <= metadata.floor {
+                below.push(entry.key().to_vec());
+            }
+        });
+        self.metadata_by_db[db].sweep = (next != 0).then_some(next);
+        below.iter().for_each(|key| self.clean(db, key, now_ms));
+        bytes.saturating_sub(self.keyspace.db(db).bytes()) as u64
+    }
+
+    /// Takes out what lies below the floor of a database, of one key.
+    fn clean(&mut self, db: usize, key: &[u8], now_ms: u64) {
+        let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
+        let database = self.keyspace.db_mut(db);
+        let Some(entry) = database.table().get(hash, key) else {
+            return;
+        };
+        if metadata.last_begun(hash, entry) <= metadata.floor {
+            WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
+            metadata.beside.remove(&hash);
+            return;
+        }
+        // Of a counter, something began later.
+        let before = metadata.state_of(hash, entry);
+        let mut state = before.clone();
+        state.merge(&State::gone_before(metadata.floor.next()));
+        if state != before {
+            self.store((db as u8, slot_of(key)), hash, key, state, now_ms);
+        }
+    }
+
+    /// The same of the keys that a command names: it finds what will stay.
+    #[cold]
+    pub(super) fn clean_named(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
+        self.sink.ask(Events::NONE);
+        spec.each_key(args, |at| self.clean(db.into(), args.get(at), now_ms));
+        self.sink.take();
+    }
+}

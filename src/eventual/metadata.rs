@@ -1,0 +1,126 @@
+//! What a replica remembers of one database besides its keys and their values.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use foldhash::fast::FixedState;
+
+use crate::keyspace::{EntryRef, Hash64};
+
+use super::Stamp;
+use super::state::{Part, State, Times};
+
+/// Of a key that was changed since it was set. What the entry has for a version is when that was last.
+#[derive(Debug, Clone, Default)]
+pub struct Beside {
+    pub written: Stamp,
+    pub touched: Stamp,
+    pub counter: Option<Box<Counter>>,
+}
+
+/// A number that several nodes may add to. The entry has the sum.
+#[derive(Debug, Clone, Default)]
+pub struct Counter {
+    /// What it was set to; `None` where it began with nothing.
+    pub base: Option<i64>,
+    /// Id of the part that this replica adds to; 0: it has none.
+    pub own: u64,
+    /// By id.
+    pub parts: Vec<Part>,
+}
+
+/// A key that is gone.
+#[derive(Debug, Clone, Copy)]
+pub struct Gone {
+    pub written: Stamp,
+    pub touched: Stamp,
+    /// Unix ms; 0: it was deleted.
+    pub expires_at_ms: u64,
+    pub slot: u16,
+    /// When this replica heard of it, in s of the steady clock.
+    pub since_s: u32,
+}
+
+impl Gone {
+    pub fn times(&self) -> Times {
+        Times {
+            written: self.written,
+            touched: self.touched,
+            newest: self.newest(),
+            expires_at_ms: self.expires_at_ms,
+        }
+    }
+
+    pub fn newest(&self) -> Stamp {
+        self.written.max(self.touched)
+    }
+}
+
+/// The books of a database.
+#[derive(Default)]
+pub struct Metadata {
+    pub beside: HashMap<Hash64, Beside, FixedState>,
+    /// In the order of scans ([`Hash64::place`]).
+    pub gone: BTreeMap<u64, Gone>,
+    /// What began up to here is gone.
+    pub floor: Stamp,
+    /// The newest stamp there ever was.
+    pub newest: Stamp,
+    /// Where the search for keys below a floor that came from another node goes on, in the order of scans.
+    pub sweep: Option<u64>,
+    /// Keys that the other nodes are to hear of.
+    pub changed: HashSet<Hash64, FixedState>,
+}
+
+impl Metadata {
+    #[inline]
+    pub fn beside(&self, hash: Hash64) -> Option<&Beside> {
+        match self.beside.is_empty() {
+            true => None,
+            false => self.beside.get(&hash),
+        }
+    }
+
+    #[inline]
+    pub fn gone(&self, hash: Hash64) -> Option<&Gone> {
+        match self.gone.is_empty() {
+            true => None,
+            false => self.gone.get(&hash.place()),
+        }
+    }
+
+    /// The times of a key that is there.
+    #[inline]
+    pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> Times {
+        let newest = Stamp(entry.version());
+        let beside = self.beside(hash);
+        Times {
+            written: beside.map_or(newest, |beside| beside.written),
+            touched: beside.map_or(newest, |beside| beside.touched),
+            newest,
+            expires_at_ms: entry.expires_at_ms(),
+        }
+    }
+
+    /// Up to where a floor has to rise to take all of a key.
+    pub fn last_begun(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
+        let beside = self.beside(hash);
+        let counter = beside.and_then(|one| one.counter.as_deref());
+        let parts = counter.iter().flat_map(|counter| &counter.parts);
+        let written = beside.map_or(Stamp(entry.version()), |one| one.written);
+        parts.map(|part| part.began).fold(written, Stamp::max)
+    }
+
+    /// All that is known of a key that is there.
+    pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> State {
+        let counter = self.beside(hash).and_then(|one| one.counter.as_deref());
+        let text = || entry.string().map(|text| text.as_bytes().into_owned());
+        State {
+            times: self.times_of(hash, entry),
+            value: match counter {
+                Some(counter) => counter.base.map(|base| base.to_string().into_bytes()),
+                None => Some(text().unwrap_or_default()),
+            },
+            parts: counter.map_or_else(Vec::new, |counter| counter.parts.clone()),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Who makes a request, as the engine knows him: a session of one of the ACL's users, for this request alone.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+use crate::acl::{DEFAULT, Password, Permission, User};
+use crate::embed::{Call, Error, Reply, Session};
+
+use super::answer::Refusal;
+use super::auth::{Claim, Credentials};
+use super::query::Manner;
+use super::site::Site;
+
+/// A user with a session.
+pub struct HttpSession<'s> {
+    site: &'s Site,
+    session: Session,
+    address: SocketAddr,
+    /// His name and password; `None`: he is the default user, who may have to say one.
+    login: Option<[Vec<u8>; 2]>,
+}
+
+/// A command as a part of a transaction.
+pub enum Step<'a> {
+    /// What the guest asks for, if he may.
+    His(Vec<&'a [u8]>),
+    /// What belongs to the answer, whatever he may.
+    Ours(Vec<&'a [u8]>),
+}
+
+impl<'s> HttpSession<'s> {
+    /// # Errors
+    /// He has not shown that he is one of the users.
+    pub async fn enter(
+        site: &'s Site,
+        claim: Claim,
+        manner: Manner,
+    ) -> Result<HttpSession<'s>, Refusal> {
+        let address = claim.address;
+        let mut session = site.node.session().of_guest(&address.to_string());
+        if let Some(level) = manner.consistency {
+            session = session.at(level);
+        }
+        if let Some(level) = manner.durability {
+            session = session.with(level);
+        }
+        let login = match claim.credentials {
+            Some(Credentials::Basic(name, password)) => Some([name, password]),
+            Some(Credentials::Token(token)) => {
+                Some([owner_by(site, &session, &token).await?, token])
+            }
+            None if claim.is_here => None,
+            None => return Err(unknown("other machines need a user with a password")),
+        };
+        if let Some([name, password]) = &login {
+            session.execute([b"AUTH", &name[..], password]).await?;
+            let users = site.node.users();
+            // One who is not known here yet may be of that kind.
+            let needs_none = users.get(name).is_none_or(|user| user.takes_any());
+            if needs_none && !claim.is_here {
+                return Err(unknown(
+                    "this user has no password, and other machines need one",
+                ));
+            }
+        }
+        if manner.db != 0 {
+            let db = manner.db.to_string();
+            session.execute_freely(["SELECT", &db]).await?;
+        }
+        Ok(HttpSession {
+            site,
+            session,
+            address,
+            login,
+        })
+    }
+
+    /// # Errors
+    /// He would have to say a password.
+    pub async fn is_known(&self) -> Result<(), Refusal> {
+        match self.session.execute(["PING"]).await {
+            Err(error) if error.text().starts_with("NOAUTH") => Err(error.into()),
+            // He may be somebody who may not even do that.
+            _ => Ok(()),
+        }
+    }
+
+    /// Carries out a command of his.
+    pub fn ask<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+        self.session.execute(args)
+    }
+
+    /// Carries out a command for his sake, whatever he may.
+    pub fn ask_freely<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+        self.session.execute_freely(args)
+    }
+
+    /// Carries out commands, each behind the one before. Answers what each was answered.
+    pub async fn ask_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
+        join_all(commands.iter().map(|command| self.ask(command))).await
+    }
+
+    /// Carries out all steps at one point in time: a reply for each.
+    ///
+    /// # Errors
+    /// He may not do one of them, or one is wrong: nothing was done.
+    pub async fn together(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, Refusal> {
+        self.queue(steps).await?;
+        let replies = self.execute().await?;
+        replies.ok_or_else(|| Refusal::of_text("TRYAGAIN the transaction was given up".into()))
+    }
+
+    /// Begins a transaction and queues these steps.
+    ///
+    /// # Errors
+    /// As of [`HttpSession::together`].
+    pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), Refusal> {
+        let steps = steps.iter().map(|step| match step {
+            Step::His(args) => self.ask(args),
+            Step::Ours(args) => self.ask_freely(args),
+        });
+        let begun = std::iter::once(self.ask_freely(&["MULTI"]));
+        let queued = join_all(begun.chain(steps)).await;
+        queued.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(())
+    }
+
+    /// Carries out what was queued. `None`: something that was watched has changed, and nothing was done.
+    ///
+    /// # Errors
+    /// It was not done, or nobody knows.
+    pub async fn execute(&self) -> Result<Option<Vec<Reply>>, Refusal> {
+        match self.ask_freely(&["EXEC"]).await? {
+            Reply::Array(replies) => Ok(Some(replies)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether he may do anything with this key, and so know of it.
+    pub fn may_see(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let name = self.login.as_ref().map_or(DEFAULT, |[name, _]| name);
+        let user = self.site.node.users().get(name).cloned();
+        move |key| user.as_ref().is_some_and(|user| sees(user, key))
+    }
+
+    /// Tells who he is at any later time; `None`: he may not come in any more.
+    pub fn who(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
+        let name = self.login.as_ref().map_or(DEFAULT, |[name, _]| name);
+        let (name, node) = (name.to_vec(), self.site.node.clone());
+        move || {
+            let user = node.users().get(&name).cloned();
+            user.filter(|user| user.is_on())
+        }
+    }
+
+    /// Makes a connection of his that takes these commands.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
+        let socket = self.site.node.connect(&self.address.ip().to_string())?;
+        let login = self
+            .login
+            .iter()
+            .map(|[name, password]| vec![b"AUTH", &name[..], password]);
+        let mut bytes = Vec::new();
+        for command in login.chain(commands.iter().cloned()) {
+            bytes.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+            for arg in command {
+                crate::resp::encode_bulk(arg, &mut bytes);
+            }
+        }
+        // A request's headers are far smaller than what a socket takes without a reader.
+        (&socket).write_all(&bytes)?;
+        Ok(socket)
+    }
+
+    /// How many replies come before those to the commands of [`HttpSession::connect`].
+    pub fn greetings(&self) -> usize {
+        usize::from(self.login.is_some())
+    }
+}
+
+/// Whether a user may do anything with this key.
+pub fn sees(user: &User, key: &[u8]) -> bool {
+    let selectors = user.selectors().iter();
+    let mut kinds = selectors.flat_map(|one| [(one, Permission::READ), (one, Permission::WRITE)]);
+    kinds.any(|(one, permission)| one.may_touch(key, permission))
+}
+
+fn unknown(text: &str) -> Refusal {
+    Refusal::of_text(format!("NOAUTH {text}"))
+}
+
+/// Whose password a token is.
+///
+/// # Errors
+/// Nobody's, or of several users. The engine says so, and takes its time for it.
+async fn owner_by(site: &Site, session: &Session, token: &[u8]) -> Result<Vec<u8>, Refusal> {
+    if let Some(name) = owner(site, token) {
+        return Ok(name);
+    }
+    let nobody = session.execute([b"AUTH", &b""[..], token]).await;
+    // Meanwhile a user who is new is known here as well.
+    match (owner(site, token), nobody) {
+        (Some(name), _) => Ok(name),
+        (None, Err(error)) => Err(error.into()),
+        (None, Ok(_)) => Err(unknown("this is no user's password")),
+    }
+}
+
+/// Whose password a token is, where that is certain. O(passwords), each in constant time.
+fn owner(site: &Site, token: &[u8]) -> Option<Vec<u8>> {
+    let password = Password::of(token);
+    let users = site.node.users();
+    let owners = users
+        .iter()
+        .filter(|user| !user.takes_any() && user.takes(&password));
+    let names: Vec<Vec<u8>> = owners.map(|user| user.name().to_vec()).collect();
+    match &names[..] {
+        [name] => Some(name.clone()),
+        _ => None,
+    }
+}

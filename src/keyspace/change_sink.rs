@@ -1,0 +1,242 @@
+//! The outlet: what a command changed, for whoever asked.
+//!
+//! The gate ([`WriteHandle`](super::WriteHandle)) notes a [`Change`] for each event that is asked for, and for no
+//! other. The runner (`command/runner.rs`) empties the outlet behind each command and hands it to
+//! the [`Listener`](crate::command::Listener) with the command and its arguments. So whoever wants
+//! to hear of changes adds the events to the listener's `asked`, its filter, and takes what comes
+//! in `changed`.
+//!
+//! Invariants
+//! - Each key whose value, expiry or presence changes is named, and no other; the events are in the
+//!   order in which they happened. Several changes of a key in a row are one `Created` or `Written`.
+//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate names no key.
+//! - What changes more keys than its arguments name is one event of the whole database, on each shard
+//!   for its part. So what is noted is bounded by the length of the command.
+//! - Where nothing is asked for, nothing is kept.
+//!
+//! What `notify-keyspace-events` needs follows from the event and the command. `name` is what Redis
+//! calls the command's own event: the command's name but for a few (`SETEX` is `set`, `DECR` is
+//! `incrby`, `LMOVE` is `lpop` of one key and `rpush` of the other, as its arguments say).
+//!
+//! | event | in Redis |
+//! |---|---|
+//! | `Created` | `new` (class `n`), then as `Written` |
+//! | `Written` | `name`, in the class of the command's group |
+//! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and their like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing of commands that take an expiry over |
+//! | `ExpiryTaken` | `persist` (class `g`) |
+//! | `Besides` | what the command calls it, in the class of its group: what it did to a key besides what it is there for (`XADD` trims: `xtrim`) |
+//! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that leave nothing say `name` before it |
+//! | `Expired` | `expired` (class `x`) |
+//! | `Evicted` | `evicted` (class `e`) |
+//! | `Flushed`, `Swapped` | nothing; client-side caches forget the whole database |
+//! | `Missed` | `keymiss` (class `m`) |
+//!
+//! Not done here: keys that are lent to another
+//! shard and come home, since the shard that ran the command told of them; a keyspace that another
+//! node's checkpoint replaces, which happens behind no command (`shard/replace.rs`).
+
+use crate::value::Text;
+
+use super::propagation::Propagated;
+use super::reads::Reads;
+
+/// What happened to a key, or to a whole database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event {
+    /// The key was absent and is there now.
+    Created,
+    /// The key was there, and its value was changed.
+    Written,
+    /// The key has an expiry from now on, or another one.
+    ExpirySet,
+    /// The key's expiry was taken away, its value left as it was.
+    ExpiryTaken,
+    /// Something with this name in Redis happened to the key, which was written just before.
+    Besides(&'static str),
+    /// The key was there and is gone.
+    Removed,
+    /// The key was past its expiry and is gone. For readers it was absent before.
+    Expired,
+    /// The key was there and had to make room.
+    Evicted,
+    /// Every key of the database is gone.
+    Flushed,
+    /// The database holds the keys of another one.
+    Swapped,
+    /// A read looked for the key, which is absent. The runner notes it.
+    Missed,
+}
+
+impl Event {
+    /// Its place in a set.
+    const fn bit(self) -> u16 {
+        match self {
+            Event::Created => 1,
+            Event::Written => 1 << 1,
+            Event::ExpirySet => 1 << 2,
+            Event::ExpiryTaken => 1 << 3,
+            Event::Besides(_) => 1 << 4,
+            Event::Removed => 1 << 5,
+            Event::Expired => 1 << 6,
+            Event::Flushed => 1 << 7,
+            Event::Swapped => 1 << 8,
+            Event::Missed => 1 << 9,
+            Event::Evicted => 1 << 10,
+        }
+    }
+}
+
+/// Stands in a set for no event: what replicas of Redis have to be told is to be written down.
+const PASSES: u16 = 1 << 15;
+
+/// A set of events.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Events(u16);
+
+impl Events {
+    pub const NONE: Events = Events(0);
+    pub const ALL: Events = Events(u16::MAX);
+    /// Every change, and that it is to be written down for replicas of Redis ([`ChangeSink::passed`]).
+    pub const PASSED_ON: Events = Events(Events::ALL.0 & !Event::Missed.bit());
+
+    /// These events.
+    pub const fn of(events: &[Event]) -> Events {
+        let (mut bits, mut at) = (0, 0);
+        while at < events.len() {
+            bits |= events[at].bit();
+            at += 1;
+        }
+        Events(bits)
+    }
+
+    /// These events and one more.
+    pub const fn with(self, event: Event) -> Events {
+        Events(self.0 | Events::of(&[event]).0)
+    }
+
+    #[inline]
+    pub const fn has(self, event: Event) -> bool {
+        self.0 & event.bit() != 0
+    }
+
+    #[inline]
+    pub const fn or(self, others: Events) -> Events {
+        Events(self.0 | others.0)
+    }
+
+    /// The same, with nothing written down for replicas of Redis.
+    #[inline]
+    pub const fn not_passed_on(self) -> Events {
+        Events(self.0 & !PASSES)
+    }
+}
+
+/// One event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    pub db: u8,
+    /// Empty where the event is the whole database's.
+    pub key: Text,
+    pub event: Event,
+}
+
+/// What was changed since the outlet was emptied last.
+#[derive(Debug, Default)]
+pub struct ChangeSink {
+    asked: Events,
+    changes: Vec<Change>,
+    /// What was read, for the leader.
+    pub reads: Reads,
+    /// What replicas of Redis are to be told.
+    pub passed: Propagated,
+    /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
+    pub scanned: usize,
+}
+
+impl ChangeSink {
+    /// Says which events are to be noted from now on.
+    #[inline]
+    pub fn ask(&mut self, events: Events) {
+        self.asked = events;
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Empties it.
+    pub fn take(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Whether an event is asked for.
+    #[inline]
+    pub fn asks_for(&self, event: Event) -> bool {
+        self.asked.has(event)
+    }
+
+    /// What was noted since it was emptied.
+    pub fn changes(&self) -> &[Change] {
+        &self.changes
+    }
+
+    /// Whether more is to be found out of a command than what it changes: what it looks for in vain, or what
+    /// replicas of Redis are to be told of it.
+    #[inline]
+    pub fn asks_aside(&self) -> bool {
+        self.asked.0 & (PASSES | Event::Missed.bit()) != 0
+    }
+
+    /// Whether replicas of Redis are to be told.
+    pub fn passes_on(&self) -> bool {
+        self.asked.0 & PASSES != 0
+    }
+
+    /// Puts keys that a command looked for in vain before what it changed.
+    pub fn note_missed(&mut self, db: u8, keys: Vec<Text>) {
+        let missed = keys.into_iter().map(|key| Change {
+            db,
+            key,
+            event: Event::Missed,
+        });
+        self.changes.splice(..0, missed);
+    }
+
+    /// Notes an event of a key, if it is asked for.
+    #[inline]
+    pub(super) fn note(&mut self, event: Event, db: u8, key: &[u8]) {
+        if self.asked.has(event) {
+            self.keep(event, db, key);
+        }
+    }
+
+    /// Notes that a key was set that was there; where it `fell_due` before, it was absent.
+    #[inline]
+    pub(super) fn note_overwritten(&mut self, db: u8, key: &[u8], fell_due: bool) {
+        if fell_due {
+            self.note(Event::Expired, db, key);
+            self.note(Event::Created, db, key);
+        } else {
+            self.note(Event::Written, db, key);
+        }
+    }
+
+    /// Notes an event of a whole database, if it is asked for.
+    pub(super) fn note_whole(&mut self, event: Event, db: u8) {
+        self.note(event, db, b"");
+    }
+
+    #[cold]
+    fn keep(&mut self, event: Event, db: u8, key: &[u8]) {
+        let goes_on = event == Event::Written
+            && self.changes.last().is_some_and(|last| {
+                let is_same = last.db == db && last.key == *key;
+                is_same && matches!(last.event, Event::Created | Event::Written)
+            });
+        if !goes_on {
+            let key = Text::key(key);
+            self.changes.push(Change { db, key, event });
+        }
+    }
+}

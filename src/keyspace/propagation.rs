@@ -1,0 +1,93 @@
+//! What replicas of Redis are told of what has changed: commands, as they are sent.
+//!
+//! The runner (`command/runner.rs`) fills it behind each command where the listener asks for
+//! [`Events::PASSED_ON`](super::Events). Which command is told in which way stands in `command/propagation.rs`.
+
+use crate::resp::{encode_array_header, encode_bulk};
+
+/// Commands in the order in which one shard has run what they stand for.
+#[derive(Debug, Default)]
+pub struct Propagated {
+    bytes: Vec<u8>,
+    commands: Vec<Place>,
+}
+
+/// One of them.
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    /// The place in the log of the mutation that it belongs to.
+    version: u64,
+    db: u8,
+    /// Where its bytes end.
+    end: usize,
+}
+
+impl Propagated {
+    /// The first word of a command that only a quorate replica gets, without this word. It carries stream state that
+    /// Redis 7.0 has no command for. Such an `XADD` replaces the plain one that follows it.
+    pub const LOSSLESS: &'static [u8] = b"__LOSSLESS";
+
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Adds a command on database `db` for the mutation of this version. O(bytes).
+    pub fn put(&mut self, version: u64, db: u8, words: &[&[u8]]) {
+        encode_array_header(words.len(), &mut self.bytes);
+        for word in words {
+            encode_bulk(word, &mut self.bytes);
+        }
+        let end = self.bytes.len();
+        self.commands.push(Place { version, db, end });
+    }
+
+    /// The version of the mutation that command number `at` belongs to.
+    pub fn version_at(&self, at: usize) -> Option<u64> {
+        self.commands.get(at).map(|place| place.version)
+    }
+
+    /// The commands of that mutation from there on, each with its database.
+    pub fn mutation_at(&self, at: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
+        let rest = self.commands.get(at..).unwrap_or_default();
+        let version = self.version_at(at);
+        let same = rest.iter();
+        let count = same
+            .take_while(|place| Some(place.version) == version)
+            .count();
+        (at..at + count).map(|number| {
+            let place = self.commands[number];
+            let begin = match number {
+                0 => 0,
+                _ => self.commands[number - 1].end,
+            };
+            (place.db, &self.bytes[begin..place.end])
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_stay_with_their_mutation() {
+        let mut passed = Propagated::default();
+        passed.put(7, 0, &[b"DEL", b"a"]);
+        passed.put(7, 3, &[b"DEL", b"b"]);
+        passed.put(9, 3, &[b"PING"]);
+        let of = |at: usize| -> Vec<(u8, &[u8])> { passed.mutation_at(at).collect() };
+        assert_eq!(
+            of(0),
+            [
+                (0, &b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"[..]),
+                (3, b"*2\r\n$3\r\nDEL\r\n$1\r\nb\r\n"),
+            ]
+        );
+        assert_eq!(of(2), [(3, &b"*1\r\n$4\r\nPING\r\n"[..])]);
+        assert!(of(3).is_empty());
+        assert_eq!(
+            [passed.version_at(1), passed.version_at(3)],
+            [Some(7), None]
+        );
+    }
+}

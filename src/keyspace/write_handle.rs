@@ -1,0 +1,439 @@
+//! The gate: the one way in which keys of a database change.
+//!
+//! Whatever changes a key stamps it with the version, shows its old image to the checkpoint that is
+//! being written, keeps the counts of expiries and bytes, and tells the outlet what happened. Here
+//! and in the three steps below it (`Database::open`, `enter`, `leave`) this is done once for all.
+
+use std::ops::{Deref, DerefMut};
+
+use crate::slot::slot_of;
+use crate::value::{Kind, Structure, Text, Value};
+
+use super::access::Accesses;
+use super::capture::Capture;
+use super::change_sink::{ChangeSink, Event};
+use super::changes::Changes;
+use super::database::{Database, is_volatile_hash};
+use super::entry::{Entry, growth};
+use super::table::{Hash64, Position, Slot};
+use super::tombstones::fallen_due;
+
+/// Changes keys of one database, on behalf of one command.
+pub struct WriteHandle<'g> {
+    database: &'g mut Database,
+    sink: &'g mut ChangeSink,
+    /// The database's number.
+    db: u8,
+    /// The time of the mutation.
+    now_ms: u64,
+    /// The mutation's place in the log.
+    version: u64,
+    is_legacy: bool,
+}
+
+/// A key that is there, for looking at and changing.
+pub struct EntryMut<'g> {
+    entry: Slot<'g>,
+    hash: Hash64,
+    version: u64,
+    now_ms: u64,
+    capture: Option<&'g mut Capture>,
+    accesses: &'g mut Accesses,
+    changes: &'g mut Changes,
+    heap_bytes: &'g mut usize,
+    volatile_hashes: &'g mut usize,
+    sink: &'g mut ChangeSink,
+    db: u8,
+}
+
+/// A structure being changed. What it takes more or less is accounted for when this is dropped.
+pub struct ValueMut<'g, K: Kind> {
+    value: &'g mut K,
+    bytes_before: usize,
+    heap_bytes: &'g mut usize,
+    was_volatile: bool,
+    volatile_hashes: &'g mut usize,
+}
+
+/// A string being changed, accounted for as [`ValueMut`].
+pub struct StringMut<'g> {
+    entry: Slot<'g>,
+    bytes_before: usize,
+    heap_bytes: &'g mut usize,
+}
+
+impl<'g> WriteHandle<'g> {
+    /// The gate to `database`, whose number is `db`, for a mutation of this time and version.
+    #[inline]
+    pub fn new(
+        database: &'g mut Database,
+        sink: &'g mut ChangeSink,
+        db: usize,
+        now_ms: u64,
+        version: u64,
+    ) -> Self {
+        WriteHandle {
+            database,
+            sink,
+            db: db as u8,
+            now_ms,
+            version,
+            is_legacy: false,
+        }
+    }
+
+    /// Sets whether key versions change as in release 1d47c92 ([`crate::legacy`]).
+    #[inline]
+    pub fn legacy(self, is_legacy: bool) -> Self {
+        WriteHandle { is_legacy, ..self }
+    }
+
+    /// The entry of `key`. Removes it when it is past its expiry. O(1).
+    #[inline]
+    pub fn entry(mut self, key: &[u8]) -> Option<EntryMut<'g>> {
+        let hash = self.database.table.hash(key);
+        let position = self.database.table.locate(hash, key)?;
+        let entry = self.database.table.at(position)?;
+        if entry.is_expired(self.now_ms) {
+            self.remove(key);
+            return None;
+        }
+        self.entry_at(hash, position)
+    }
+
+    #[inline]
+    fn entry_at(self, hash: Hash64, position: Position) -> Option<EntryMut<'g>> {
+        let database = self.database;
+        Some(EntryMut {
+            entry: database.table.slot_at(position)?,
+            hash,
+            version: self.version,
+            now_ms: self.now_ms,
+            capture: database.capture.as_deref_mut(),
+            accesses: &mut database.accesses,
+            changes: &mut database.changes,
+            heap_bytes: &mut database.heap_bytes,
+            volatile_hashes: &mut database.volatile_hashes,
+            sink: self.sink,
+            db: self.db,
+        })
+    }
+
+    /// The entry of `key`, which is set to `create`'s value where the key is absent. The second part of the
+    /// answer is whether it was. O(1).
+    #[inline]
+    fn entry_or(
+        mut self,
+        key: &[u8],
+        create: impl FnOnce() -> Value,
+    ) -> Option<(EntryMut<'g>, bool)> {
+        let hash = self.database.table.hash(key);
+        let table = &self.database.table;
+        let is_there = |position: &Position| {
+            let entry = table.at(*position);
+            entry.is_some_and(|entry| !entry.is_expired(self.now_ms))
+        };
+        if let Some(position) = table.locate(hash, key).filter(is_there) {
+            return Some((self.entry_at(hash, position)?, false));
+        }
+        self.set(key, create(), 0);
+        let position = self.database.table.locate(hash, key)?;
+        Some((self.entry_at(hash, position)?, true))
+    }
+
+    /// The structure behind `key`, made with `create` where the key is absent; `None` when the key
+    /// holds another kind. O(1).
+    pub fn change_or_create<K: Structure>(
+        self,
+        key: &[u8],
+        create: impl FnOnce() -> K,
+    ) -> Option<ValueMut<'g, K>> {
+        match self.entry_or(key, || create().into_value())? {
+            (entry, false) => entry.change(),
+            (entry, true) => ValueMut::new(entry),
+        }
+    }
+
+    /// The string behind `key`, an empty one where the key is absent; `None` when the key holds another
+    /// kind. O(1).
+    pub fn change_or_create_string(self, key: &[u8]) -> Option<StringMut<'g>> {
+        match self.entry_or(key, || Value::String(Text::key(b"")))? {
+            (entry, false) => entry.change_string(),
+            (entry, true) => Some(StringMut::new(entry.entry, entry.heap_bytes)),
+        }
+    }
+
+    /// Sets `key` to `value` whatever was there; `expires_at_ms` 0 = never. O(1).
+    pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
+        let hash = self.database.table.hash(key);
+        let (version, now_ms) = (self.version, self.now_ms);
+        let Some(mut entry) = self.database.open(hash, key, version, now_ms) else {
+            let marks = self.database.marks(expires_at_ms, version, now_ms);
+            return self.create(hash, Entry::new(key, value, marks));
+        };
+        let before_ms = entry.look().expires_at_ms();
+        let may_await = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
+        let was_volatile_hash = is_volatile_hash(entry.look());
+        let grown = entry.change(|entry| entry.set(value, expires_at_ms));
+        self.database.volatile_hashes += usize::from(may_await);
+        self.database.volatile_hashes -= usize::from(was_volatile_hash);
+        let fell_due = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.note_overwritten(self.db, key, fell_due);
+        if expires_at_ms != 0 {
+            self.sink.note(Event::ExpirySet, self.db, key);
+        }
+        self.database.note_growth(grown);
+        self.database.note_expiry(hash, before_ms, expires_at_ms);
+        if may_await {
+            self.database.await_fields(key, false);
+        }
+    }
+
+    /// Sets `key` to a string without expiry: what plain SET does, with one look-up and no
+    /// allocation where the old value had about the same length.
+    #[inline]
+    pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
+        let hash = self.database.table.hash(key);
+        let has_volatile_hashes = self.database.volatile_hashes != 0;
+        let (version, now_ms) = (self.version, self.now_ms);
+        let Some(mut entry) = self.database.open(hash, key, version, now_ms) else {
+            let marks = self.database.marks(0, version, now_ms);
+            return self.create(hash, Entry::of_string(key, bytes, marks));
+        };
+        let before_ms = entry.look().expires_at_ms();
+        let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.look());
+        let grown = entry.change(|entry| entry.set_string(bytes));
+        if was_volatile_hash {
+            self.database.volatile_hashes -= 1;
+        }
+        let fell_due = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.note_overwritten(self.db, key, fell_due);
+        self.database.note_growth(grown);
+        if before_ms != 0 {
+            self.database.note_expiry(hash, before_ms, 0);
+        }
+    }
+
+    fn create(&mut self, hash: Hash64, entry: Entry) {
+        let created = entry.look();
+        self.sink.note(Event::Created, self.db, created.key());
+        if created.expires_at_ms() != 0 {
+            self.sink.note(Event::ExpirySet, self.db, created.key());
+        }
+        self.database.enter(hash, entry);
+    }
+
+    /// Sets the expiry of a key that is there; 0 takes it away, which changes nothing where there is
+    /// none. Answers whether the key is there.
+    pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) -> bool {
+        let hash = self.database.table.hash(key);
+        let Some(entry) = self.database.table.get(hash, key) else {
+            return false;
+        };
+        let before_ms = entry.expires_at_ms();
+        if expires_at_ms == 0 && before_ms == 0 && !self.is_legacy {
+            return true;
+        }
+        let opened = self.database.open(hash, key, self.version, self.now_ms);
+        if let Some(mut entry) = opened {
+            let grown = entry.change(|entry| entry.set_expiry(expires_at_ms));
+            let event = match expires_at_ms {
+                0 => Event::ExpiryTaken,
+                _ => Event::ExpirySet,
+            };
+            self.sink.note(event, self.db, key);
+            self.database.note_growth(grown);
+        }
+        self.database.note_expiry(hash, before_ms, expires_at_ms);
+        true
+    }
+
+    /// Tells what else happened to a key that this mutation has changed, by its name in Redis.
+    #[inline]
+    pub fn note_besides(&mut self, key: &[u8], name: &'static str) {
+        self.sink.note(Event::Besides(name), self.db, key);
+    }
+
+    /// Some fields of a hash expire from now on, or at another time. To be called behind each change that may
+    /// have made that earlier. `first`: not where it was only made later. O(1).
+    pub fn await_fields(&mut self, key: &[u8], first: bool) {
+        self.database.await_fields(key, first);
+    }
+
+    /// Takes a key out. Answers with its entry, unless it was past its expiry: that such a key goes
+    /// is no change, because it was absent. O(1).
+    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        self.take_out(key, Event::Removed)
+    }
+
+    /// As [`WriteHandle::remove`]; it is told as `event`.
+    fn take_out(&mut self, key: &[u8], event: Event) -> Option<Entry> {
+        let entry = self.database.leave(key)?;
+        self.database.changes.note_removal(key);
+        let tombstones = &mut self.database.tombstones;
+        if entry.look().is_expired(self.now_ms) {
+            match self.is_legacy {
+                true => tombstones.note(slot_of(key), self.version),
+                false => tombstones.merge(slot_of(key), fallen_due(entry.look().version())),
+            }
+            self.sink.note(Event::Expired, self.db, key);
+            return None;
+        }
+        tombstones.note(slot_of(key), self.version);
+        self.sink.note(event, self.db, key);
+        Some(entry)
+    }
+
+    /// Takes a key out when it is past its expiry. Answers whether it was. O(1).
+    pub fn remove_expired(&mut self, key: &[u8]) -> bool {
+        let table = &self.database.table;
+        let entry = table.get(table.hash(key), key);
+        let is_expired = entry.is_some_and(|entry| entry.is_expired(self.now_ms));
+        if is_expired {
+            self.remove(key);
+        }
+        is_expired
+    }
+
+    /// Takes a key out that was chosen to make room, unless it has changed since: its version was
+    /// `version` then. Answers whether it went. O(1).
+    pub fn evict(&mut self, key: &[u8], version: u64) -> bool {
+        let table = &self.database.table;
+        let entry = table.get(table.hash(key), key);
+        let is_same = entry.is_some_and(|entry| entry.version() == version);
+        is_same && self.take_out(key, Event::Evicted).is_some()
+    }
+
+    /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
+    pub fn clear(&mut self) {
+        self.database.clear(self.version);
+        self.sink.note_whole(Event::Flushed, self.db);
+    }
+}
+
+impl<'g> EntryMut<'g> {
+    /// The structure that is the value, where it is one of this type.
+    #[inline]
+    pub fn read<K: Structure>(&self) -> Option<&K> {
+        self.entry.look().read()
+    }
+
+    /// The structure, for changing: marks the key as changed by this mutation. `None`, and nothing is
+    /// marked, when it is of another type.
+    #[inline]
+    pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+        self.read::<K>()?;
+        self.mark();
+        ValueMut::new(self)
+    }
+
+    /// As [`EntryMut::change`], but the outlet is not told: for a counter that is no part of the data.
+    pub fn change_statistics<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+        self.read::<K>()?;
+        self.stamp();
+        ValueMut::new(self)
+    }
+
+    /// As [`EntryMut::change`], of a string.
+    #[inline]
+    pub fn change_string(mut self) -> Option<StringMut<'g>> {
+        self.entry.look().string()?;
+        self.mark();
+        Some(StringMut::new(self.entry, self.heap_bytes))
+    }
+
+    #[inline]
+    fn mark(&mut self) {
+        self.stamp();
+        let key = self.entry.look().key();
+        self.sink.note(Event::Written, self.db, key);
+    }
+
+    #[inline]
+    fn stamp(&mut self) {
+        if let Some(capture) = &mut self.capture {
+            capture.before_change(self.hash, self.entry.look());
+        }
+        self.changes
+            .note_change(self.hash, self.entry.look().version());
+        let accesses = &mut self.accesses;
+        let grown = accesses.stamp(&mut self.entry, self.version, self.now_ms);
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    }
+}
+
+impl<'g, K: Structure> ValueMut<'g, K> {
+    #[inline]
+    fn new(entry: EntryMut<'g>) -> Option<Self> {
+        let value = entry.entry.into_structure::<K>()?;
+        Some(ValueMut {
+            bytes_before: value.heap_bytes(),
+            was_volatile: value.has_volatile_fields(),
+            value,
+            heap_bytes: entry.heap_bytes,
+            volatile_hashes: entry.volatile_hashes,
+        })
+    }
+}
+
+impl<'g> StringMut<'g> {
+    #[inline]
+    fn new(entry: Slot<'g>, heap_bytes: &'g mut usize) -> Self {
+        StringMut {
+            bytes_before: entry.look().bytes(),
+            entry,
+            heap_bytes,
+        }
+    }
+
+    /// Puts another string in its place, which keeps the expiry.
+    #[inline]
+    pub fn assign(&mut self, text: Text) {
+        let expires_at_ms = self.entry.look().expires_at_ms();
+        let value = Value::String(text);
+        self.entry.change(|entry| entry.set(value, expires_at_ms));
+    }
+
+    /// The bytes for changing in place. From then on the string keeps capacity to spare.
+    #[inline]
+    pub fn make_mut(&mut self) -> &mut Vec<u8> {
+        self.entry.text_mut().make_mut()
+    }
+}
+
+impl Drop for StringMut<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        let grown = growth(self.bytes_before, self.entry.look().bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    }
+}
+
+impl<K: Kind> Deref for ValueMut<'_, K> {
+    type Target = K;
+
+    #[inline]
+    fn deref(&self) -> &K {
+        self.value
+    }
+}
+
+impl<K: Kind> DerefMut for ValueMut<'_, K> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut K {
+        self.value
+    }
+}
+
+impl<K: Kind> Drop for ValueMut<'_, K> {
+    #[inline]
+    fn drop(&mut self) {
+        let grown = growth(self.bytes_before, self.value.heap_bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        match (self.was_volatile, self.value.has_volatile_fields()) {
+            (false, true) => *self.volatile_hashes += 1,
+            (true, false) => *self.volatile_hashes -= 1,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The gate where nobody listens, for tests of this module and of those above it.
+
+use crate::value::Value;
+
+use super::{ChangeSink, Database, Entry, EntryRef, Keyspace, WriteHandle};
+
+impl Database {
+    /// Does `change` through the gate, as database 0.
+    pub fn through<T>(
+        &mut self,
+        now_ms: u64,
+        version: u64,
+        change: impl FnOnce(WriteHandle<'_>) -> T,
+    ) -> T {
+        let mut sink = ChangeSink::default();
+        change(WriteHandle::new(self, &mut sink, 0, now_ms, version))
+    }
+
+    /// Looks at a key as a write does that may find nothing to change.
+    pub fn look(&mut self, key: &[u8], now_ms: u64, version: u64) {
+        self.through(now_ms, version, |gate| {
+            gate.entry(key);
+        });
+    }
+
+    pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64, version: u64) {
+        self.through(0, version, |mut gate| gate.set(key, value, expires_at_ms));
+    }
+
+    pub fn set_string(&mut self, key: &[u8], bytes: &[u8], version: u64) {
+        self.through(0, version, |mut gate| gate.set_string(key, bytes));
+    }
+
+    pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64, version: u64) -> bool {
+        self.through(0, version, |mut gate| gate.set_expiry(key, expires_at_ms))
+    }
+
+    pub fn remove(&mut self, key: &[u8], now_ms: u64, version: u64) -> Option<Entry> {
+        self.through(now_ms, version, |mut gate| gate.remove(key))
+    }
+
+    pub fn remove_expired(&mut self, key: &[u8], now_ms: u64, version: u64) -> bool {
+        self.through(now_ms, version, |mut gate| gate.remove_expired(key))
+    }
+}
+
+impl Keyspace {
+    /// Checks the sums of bytes against a fresh count.
+    pub fn check_bytes(&self) {
+        for database in self.databases() {
+            let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
+            assert_eq!(database.entry_bytes(), counted);
+            let entries = database.table().iter();
+            let volatile = entries.filter(|entry| super::database::is_volatile_hash(*entry));
+            assert_eq!(database.volatile_hashes(), volatile.count());
+        }
+    }
+}

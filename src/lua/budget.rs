@@ -1,0 +1,186 @@
+//! The work that a script may still do. Lua's own code takes from it, too: see `guard.h`.
+//!
+//! The work is handed out in slices. Between two of them the script can be preempted.
+
+use crate::limits::SCRIPT_WORK_SLICE;
+
+use super::activity;
+use super::ffi::{Lua, State};
+use super::version::Version;
+
+/// Instructions after which their number is taken from the ledger.
+pub const HOOK_INSTRUCTIONS: i32 = 1000;
+
+/// As `quorate_cached_bytes` in `guard.h`: larger copies go to main memory.
+const CACHED_BYTES: usize = 256 * 1024;
+
+/// As `struct quorate_ledger` in `guard.h`.
+#[repr(C)]
+struct Meter {
+    /// Of the current slice. Negative only if `reserve` is 0.
+    left: i64,
+    current: *mut State,
+    functions: [extern "C" fn(f64) -> f64; 12],
+    pow: extern "C" fn(f64, f64) -> f64,
+    atan2: extern "C" fn(f64, f64) -> f64,
+    refill: extern "C" fn() -> i32,
+    hash: Option<unsafe extern "C" fn(*const u8, usize) -> u32>,
+    byte_shifts: [u32; 2],
+    coroutine_work: u32,
+}
+
+/// What only Rust needs of the ledger.
+struct Budget {
+    granted: i64,
+    /// Work beyond the current slice.
+    reserve: i64,
+    version: Version,
+}
+
+static mut BUDGET: Budget = Budget {
+    granted: 0,
+    reserve: 0,
+    version: Version::V1,
+};
+
+unsafe extern "C" {
+    static mut quorate_lua_ledger: Meter;
+}
+
+macro_rules! functions {
+    ($($name:ident),*) => {
+        [$({
+            extern "C" fn function(value: f64) -> f64 {
+                libm::$name(value)
+            }
+            function
+        }),*]
+    };
+}
+
+extern "C" fn pow(base: f64, exponent: f64) -> f64 {
+    libm::pow(base, exponent)
+}
+
+extern "C" fn atan2(y: f64, x: f64) -> f64 {
+    libm::atan2(y, x)
+}
+
+/// # Safety
+/// `bytes` points to `length` bytes.
+unsafe extern "C" fn hash(bytes: *const u8, length: usize) -> u32 {
+    // SAFETY: as promised.
+    xxhash_rust::xxh3::xxh3_64(unsafe { std::slice::from_raw_parts(bytes, length) }) as u32
+}
+
+/// Opens the ledger with this much work. The engine's lock is held until [`close`].
+pub fn open(work: u64, version: Version) {
+    let granted = i64::try_from(work).unwrap_or(i64::MAX);
+    let left = granted.min(SCRIPT_WORK_SLICE as i64);
+    activity::script_begins();
+    // SAFETY: only who holds the engine's lock runs Lua, or gets here.
+    unsafe {
+        BUDGET = Budget {
+            granted,
+            reserve: granted - left,
+            version,
+        };
+        quorate_lua_ledger = Meter {
+            left,
+            current: std::ptr::null_mut(),
+            functions: functions!(
+                sin, cos, tan, asin, acos, atan, sinh, cosh, tanh, exp, log, log10
+            ),
+            pow,
+            atan2,
+            refill,
+            hash: (version != Version::V1).then_some(hash),
+            byte_shifts: version.costs().byte_shifts,
+            coroutine_work: version.costs().coroutine,
+        };
+    }
+}
+
+/// From here on nothing is refused: for what is done with a script's result.
+pub fn close() {
+    // SAFETY: as in `open`.
+    unsafe {
+        quorate_lua_ledger.left = SCRIPT_WORK_SLICE as i64;
+        quorate_lua_ledger.current = std::ptr::null_mut();
+        BUDGET.reserve = i64::MAX;
+    }
+}
+
+/// Begins the next slice once `left` is negative. Answers whether there is work left.
+#[cold]
+extern "C" fn refill() -> i32 {
+    // SAFETY: as in `open`.
+    unsafe {
+        if BUDGET.reserve == 0 {
+            return 0;
+        }
+        let wanted = (SCRIPT_WORK_SLICE as i64).saturating_sub(quorate_lua_ledger.left);
+        let taken = wanted.min(BUDGET.reserve);
+        BUDGET.reserve -= taken;
+        quorate_lua_ledger.left += taken;
+    }
+    activity::checkpoint();
+    i32::from(!is_spent())
+}
+
+/// The engine version of the script that runs.
+#[inline]
+pub fn version() -> Version {
+    // SAFETY: as in `open`.
+    unsafe { BUDGET.version }
+}
+
+/// Work that the script has done.
+pub fn spent() -> u64 {
+    // SAFETY: as in `open`.
+    unsafe { (BUDGET.granted - BUDGET.reserve).saturating_sub(quorate_lua_ledger.left) as u64 }
+}
+
+/// Takes work. Where nothing is left, the next call of Lua's API raises.
+#[inline]
+pub fn spend(work: u64) {
+    // SAFETY: as in `open`.
+    unsafe {
+        let left = quorate_lua_ledger.left;
+        quorate_lua_ledger.left = left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
+    }
+    if is_spent() {
+        refill();
+    }
+}
+
+/// Takes the work of going through so many bytes.
+#[inline]
+pub fn spend_bytes(bytes: usize) {
+    // SAFETY: as in `open`.
+    let shifts = unsafe { quorate_lua_ledger.byte_shifts };
+    spend(bytes as u64 >> shifts[usize::from(bytes > CACHED_BYTES)]);
+}
+
+/// Takes the work of searching so many bytes, which is quick at any size.
+pub fn spend_search(bytes: usize) {
+    spend(bytes as u64 >> version().costs().byte_shifts[0]);
+}
+
+/// Leaves nothing: the script ends here.
+pub fn spend_all() {
+    // SAFETY: as in `open`.
+    unsafe { (quorate_lua_ledger.left, BUDGET.reserve) = (-1, 0) };
+}
+
+/// Whether the script has done all it may.
+#[inline]
+pub fn is_spent() -> bool {
+    // SAFETY: as in `open`.
+    unsafe { quorate_lua_ledger.left < 0 }
+}
+
+/// Lua calls this after [`HOOK_INSTRUCTIONS`], and raises behind it where nothing is left.
+pub extern "C-unwind" fn hook(_: Lua, _: *mut super::ffi::Place) {
+    spend(HOOK_INSTRUCTIONS as u64 * version().costs().instruction);
+}

@@ -1,0 +1,217 @@
+//! What nodes say to each other about membership, and how the other nodes' calls are answered.
+//!
+//! | first byte of a call | then | answer |
+//! |---|---|---|
+//! | 3 hello | | 0, node id u64, 1 where it is a member of a cluster already, cluster id u64 or 0, newest version that it speaks u16, 1 where it is a witness, its zone |
+//! | 4 admit | node id u64, 1 where it has begun without data + 2 where it is a witness, length of its zone u8, its zone, its address | 0 it is a voter, or what is said in `rpc` |
+//! | 5 change | the words behind `RAFT` | 0, or what is said in `rpc` |
+//! | 42 | see `founding` | |
+//! | 9 log end | | 0, then term, leader and index of its last entry, u64 each, if it has one |
+//!
+//! Any other call is `rpc`'s.
+
+use std::rc::Rc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::future::LocalBoxFuture;
+
+use crate::address::NodeAddress;
+use crate::catalog::version;
+use crate::log::Position;
+use crate::raft::{Member, PeerHandler};
+
+use super::bootstrap::PROMISE;
+use super::membership::{Cluster, NotChanged};
+use super::removal::BELONGS;
+use super::rpc;
+
+pub const HELLO: u8 = 3;
+pub const ADMIT: u8 = 4;
+pub const CHANGE: u8 = 5;
+pub const LOG_END: u8 = 9;
+
+/// What a node says of itself to whoever asks.
+pub struct Introduction {
+    pub node_id: u64,
+    /// It belongs to some cluster, this one or another.
+    pub is_member: bool,
+    /// 0: it does not know.
+    pub cluster_id: u64,
+    /// The newest version of a cluster that it speaks.
+    pub speaks: u16,
+    pub is_witness: bool,
+    pub zone: String,
+}
+
+impl Introduction {
+    /// The node as a member at `address`.
+    pub fn at(&self, address: &NodeAddress) -> Member {
+        Member {
+            id: self.node_id,
+            address: address.to_string(),
+            zone: self.zone.clone(),
+            is_witness: self.is_witness,
+        }
+    }
+}
+
+/// Who a node is, as its answer says.
+pub fn introduction(answer: &[u8]) -> Option<Introduction> {
+    let mut answer = rpc::done(answer)?;
+    Some(Introduction {
+        node_id: answer.try_get_u64_le().ok()?,
+        is_member: answer.try_get_u8().ok()? != 0,
+        cluster_id: answer.try_get_u64_le().ok()?,
+        speaks: answer.try_get_u16_le().ok()?,
+        is_witness: answer.try_get_u8().ok()? != 0,
+        zone: String::from_utf8(answer.to_vec()).ok()?,
+    })
+}
+
+/// The end of a log, as an answer says it; the inner `None` is that of an empty one.
+pub fn position(bytes: &[u8]) -> Option<Option<Position>> {
+    let mut numbers = bytes.chunks_exact(8).map(|bytes| {
+        let bytes = bytes.try_into().unwrap_or_default();
+        u64::from_le_bytes(bytes)
+    });
+    match (numbers.next(), numbers.next(), numbers.next()) {
+        (None, ..) => Some(None),
+        (Some(term), Some(leader), Some(index)) => Some(Some(Position {
+            term,
+            leader,
+            index,
+        })),
+        _ => None,
+    }
+}
+
+/// Of who asks to be admitted: it has begun without data; it is a witness.
+const NEW: u8 = 1;
+const WITNESS: u8 = 2;
+
+/// The request of a node that asks to be admitted.
+pub fn candidacy(node: &Member, is_new: bool) -> Bytes {
+    let flags = [(is_new, NEW), (node.is_witness, WITNESS)];
+    let flags = flags.into_iter().filter(|(is_so, _)| *is_so);
+    let mut request = BytesMut::new();
+    request.put_u8(ADMIT);
+    request.put_u64_le(node.id);
+    request.put_u8(flags.map(|(_, flag)| flag).sum());
+    request.put_u8(node.zone.len() as u8);
+    request.put_slice(node.zone.as_bytes());
+    request.put_slice(node.address.as_bytes());
+    request.freeze()
+}
+
+/// Who asks to be admitted, and whether it has begun without data.
+pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool)> {
+    let (id, rest) = request.get(1..)?.split_first_chunk::<8>()?;
+    let ([flags, length], rest) = rest.split_first_chunk::<2>()?;
+    let (zone, address) = rest.split_at_checked(usize::from(*length))?;
+    let address: NodeAddress = std::str::from_utf8(address).ok()?.parse().ok()?;
+    let node = Member {
+        id: u64::from_le_bytes(*id),
+        address: address.to_string(),
+        zone: String::from_utf8(zone.to_vec()).ok()?,
+        is_witness: flags & WITNESS != 0,
+    };
+    Some((node, flags & NEW != 0))
+}
+
+/// Answers the other nodes' calls.
+pub struct Answering(pub(in crate::node) Rc<Cluster>);
+
+impl PeerHandler for Answering {
+    fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
+        let cluster = self.0.clone();
+        match request.first() {
+            Some(&HELLO) => {
+                let state = cluster.rpc.group.state();
+                let mut answer = BytesMut::from(&rpc::ok()[..]);
+                answer.put_u64_le(cluster.own.id);
+                answer.put_u8((!state.members.is_empty()).into());
+                answer.put_u64_le(cluster.cluster_id.known());
+                answer.put_u16_le(version::spoken());
+                answer.put_u8(cluster.own.is_witness.into());
+                answer.put_slice(cluster.own.zone.as_bytes());
+                Box::pin(async move { Ok(answer.freeze()) })
+            }
+            Some(&LOG_END) => {
+                let mut answer = BytesMut::from(&rpc::ok()[..]);
+                if let Some(end) = cluster.rpc.group.log_end() {
+                    answer.put_u64_le(end.term);
+                    answer.put_u64_le(end.leader);
+                    answer.put_u64_le(end.index);
+                }
+                Box::pin(async move { Ok(answer.freeze()) })
+            }
+            Some(&BELONGS) => {
+                let answer = cluster.belongs(&request);
+                Box::pin(async move { Ok(answer) })
+            }
+            Some(&ADMIT) => Box::pin(async move {
+                Ok(match candidate(&request) {
+                    Some((node, is_new)) => cluster.admit(node, is_new).await,
+                    None => rpc::text("a call was cut"),
+                })
+            }),
+            Some(&PROMISE) => Box::pin(async move {
+                let founder = request.get(1..9).and_then(|id| id.try_into().ok());
+                Ok(match founder.map(u64::from_le_bytes) {
+                    Some(founder) => cluster.promise(founder).await,
+                    None => rpc::text("a call was cut"),
+                })
+            }),
+            Some(&CHANGE) => Box::pin(async move {
+                let words = String::from_utf8_lossy(&request[1..]).into_owned();
+                if !cluster.rpc.group.is_leader() {
+                    return Ok(rpc::not_leader(None));
+                }
+                Ok(match cluster.try_change(&words).await {
+                    Ok(()) => rpc::ok(),
+                    Err(NotChanged::NotNow) => rpc::not_leader(None),
+                    Err(NotChanged::Refused(error)) => rpc::text(&error.0),
+                })
+            }),
+            _ => {
+                let answer = cluster.rpc.serve(from, &request);
+                Box::pin(async move { Ok(answer.await) })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_introduction_is_whole_or_none() {
+        let mut answer = rpc::ok().to_vec();
+        answer.extend(7u64.to_le_bytes());
+        answer.push(1);
+        answer.extend(9u64.to_le_bytes());
+        answer.extend(3u16.to_le_bytes());
+        answer.push(1);
+        let told = introduction(&answer).unwrap();
+        assert_eq!((told.node_id, told.is_member), (7, true));
+        assert_eq!((told.cluster_id, told.speaks), (9, 3));
+        assert!(told.is_witness && told.zone.is_empty());
+        for cut in 0..answer.len() {
+            assert!(introduction(&answer[..cut]).is_none(), "{cut}");
+        }
+        assert!(introduction(&rpc::text("no")).is_none());
+        answer.extend(b"east");
+        assert_eq!(introduction(&answer).unwrap().zone, "east");
+    }
+
+    #[test]
+    fn who_asks_for_a_place_says_what_it_is() {
+        let mut node = Member::new(7, "a:1");
+        for (zone, is_witness, is_new) in [("", false, true), ("east", true, false)] {
+            (node.zone, node.is_witness) = (zone.to_string(), is_witness);
+            let asked = candidacy(&node, is_new);
+            assert_eq!(candidate(&asked), Some((node.clone(), is_new)));
+        }
+    }
+}

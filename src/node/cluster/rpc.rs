@@ -1,0 +1,396 @@
+//! What nodes ask of each other beside Raft's own requests: batches for the leader, read indexes.
+//!
+//! | first byte of a call | then | answer |
+//! |---|---|---|
+//! | 1 forward | term u64, 1 to be synced or 3 by every voter, batches laid out as an entry | 0 done |
+//! | 2 read index | whom the asking node follows: term u64, leader u64; older versions leave it out | 0, index u64 |
+//! | 3 to 5, 9 | membership, see `answering` | |
+//! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, points: index u64, slice u64, digest |
+//! | 7 copies | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
+//! | 8 sync | index u64 | 0: applied that far, and on disk |
+//! | 10, 11, 14, 15 | pub/sub, see `relay` | |
+//! | 12 | see `presence` | |
+//! | 13 | see `touches` | |
+//! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
+//! | 23 | see `estranged` | |
+//! | 72 | see `node::eventual` | |
+//! | 24 serve | what the clients of a node that cannot serve ask, see `order::proxy` | 0, the replies |
+//!
+//! All numbers are little-endian. An answer's first byte is 0, or says why there is none:
+//!
+//! | first byte | meaning |
+//! |---|---|
+//! | 1 | this node does not lead; nothing was done; the leader's address may follow |
+//! | 2 | nobody can tell |
+//! | 3 | the text that follows |
+//! | 4 | a voter cannot be reached, and all were needed |
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+
+use crate::address::NodeAddress;
+use crate::clock;
+use crate::error::Unavailable;
+use crate::eventual::sync::{EVENTUAL, Exchange};
+use crate::limits::SCRIPT_BUSY_MS;
+use crate::lua;
+use crate::node::order::entry;
+use crate::node::order::forward::{Foreign, ForeignAnswer, Forward, Forwarded};
+use crate::node::order::proxy::{ProxyCall, ProxyEnd};
+use crate::node::order::sequencer::Sequencer;
+use crate::pubsub::{AFTER_SCRIPT, AUDIENCE, GAP, PUBLISHED, Relay};
+use crate::raft::answer::{DONE, TEXT};
+pub use crate::raft::answer::{done, ok, text, text_of};
+use crate::raft::{Allegiance, CallError, Group, Member, MemberState, Transport};
+use crate::rt::{self, net};
+
+use super::acks::Copies;
+use super::digests::{self, Digests, Told};
+use super::presence::WHO_IS_THERE;
+use super::touches::{TOUCHED, Touches};
+
+const SERVE: u8 = 24;
+const FORWARD: u8 = 1;
+const READ_INDEX: u8 = 2;
+const DIGESTS: u8 = 6;
+const BUSY: u8 = 16;
+pub const COPIES: u8 = 7;
+pub const SYNC_UP_TO: u8 = 8;
+
+const NOT_LEADER: u8 = 1;
+const UNKNOWN: u8 = 2;
+const NO_REPLICAS: u8 = 4;
+
+/// Of a forward call: its batches are to be on disk; on every voter's.
+const SYNC: u8 = 1;
+const ALL: u8 = 2;
+
+/// How long an answer about digests is waited for: the next question comes a second later.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Bytes of a forward call before its batches.
+const FORWARD_BYTES: usize = 10;
+
+/// Passes on what this node cannot do by itself.
+pub struct Rpc {
+    pub sequencer: Rc<Sequencer>,
+    pub group: Group,
+    pub transport: Transport,
+    pub digests: Rc<Digests>,
+    pub copies: Rc<Copies>,
+    pub relay: Rc<Relay>,
+    pub eventual: Rc<Exchange>,
+    pub touches: Touches,
+    /// See [`Config::reads_by_lease`](crate::config::Config::reads_by_lease).
+    pub reads_by_lease: Cell<bool>,
+}
+
+impl Rpc {
+    /// Makes the calls that the sequencer has ready.
+    pub fn run(self: &Rc<Self>) {
+        if let Some(forward) = self.sequencer.take_forward() {
+            let rpc = self.clone();
+            rt::spawn(async move {
+                let call = forward.call;
+                let result = rpc.forward(forward).await;
+                rpc.sequencer.forward_ended(call, &result);
+            });
+        }
+        if let Some(call) = self.sequencer.take_proxy_call() {
+            let rpc = self.clone();
+            rt::spawn(async move {
+                let number = call.call;
+                let end = rpc.have_served(call).await;
+                rpc.sequencer.proxy_ended(number, end);
+            });
+        }
+        if let Some(round) = self.sequencer.take_round() {
+            let rpc = self.clone();
+            rt::spawn(async move {
+                let index = rpc.read_index();
+                #[cfg(feature = "sim")]
+                let index = crate::raft::probe::read_round(index);
+                rpc.sequencer.round_ended(round, index.await);
+            });
+        }
+    }
+
+    /// Finds out whether requests are late because the leader runs a long script. About ten times a second.
+    pub fn ask_whether_busy(self: &Rc<Self>) {
+        let leader = self
+            .sequencer
+            .state
+            .borrow_mut()
+            .leader_to_ask(clock::steady_ms());
+        let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
+            return;
+        };
+        let (rpc, asked) = (
+            self.clone(),
+            self.transport.call(&leader, vec![BUSY].into()),
+        );
+        rt::spawn(async move {
+            if asked.await.is_ok_and(|answer| answer[..] == [DONE, 1]) {
+                let mut state = rpc.sequencer.state.borrow_mut();
+                state.leader_busy_until_ms = clock::steady_ms() + SCRIPT_BUSY_MS;
+            }
+        });
+    }
+
+    async fn forward(&self, forward: Forward) -> Forwarded {
+        let Some(leader) = self.group.address_of(forward.leader) else {
+            return Forwarded::Refused;
+        };
+        let mut request = BytesMut::with_capacity(FORWARD_BYTES + forward.batches.len());
+        request.put_u8(FORWARD);
+        request.put_u64_le(forward.term);
+        let all = if forward.all { ALL } else { 0 };
+        request.put_u8(u8::from(forward.sync) | all);
+        request.put_slice(&forward.batches);
+        match self.transport.call(&leader, request.freeze()).await {
+            Ok(answer) => match answer.first() {
+                Some(&DONE) => Forwarded::Done,
+                Some(&NOT_LEADER) => Forwarded::Refused,
+                Some(&NO_REPLICAS) => Forwarded::NoReplicas,
+                _ => Forwarded::Unknown,
+            },
+            Err(CallError::NotSent(why)) => {
+                tracing::debug!("a batch could not be sent to the leader: {why}");
+                Forwarded::Refused
+            }
+            Err(error) => {
+                tracing::debug!("the leader did not answer for a batch: {error}");
+                Forwarded::Unknown
+            }
+        }
+    }
+
+    /// Has the leader serve the clients of this node.
+    async fn have_served(&self, call: ProxyCall) -> ProxyEnd {
+        let Some(leader) = self.group.address_of(call.leader) else {
+            return ProxyEnd::Refused;
+        };
+        let mut request = BytesMut::with_capacity(1 + call.request.len());
+        request.put_u8(SERVE);
+        request.put_slice(&call.request);
+        match self.transport.call(&leader, request.freeze()).await {
+            Ok(answer) => match answer.first() {
+                Some(&DONE) => ProxyEnd::Done(answer.slice(1..)),
+                Some(&NOT_LEADER | &TEXT) => ProxyEnd::Refused,
+                _ => ProxyEnd::Unknown,
+            },
+            Err(CallError::NotSent(_)) => ProxyEnd::Refused,
+            Err(_) => ProxyEnd::Unknown,
+        }
+    }
+
+    /// Serves clients of another node.
+    fn serve_guests(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
+        if !self.group.standing().leads {
+            return answer_now(not_leader(None));
+        }
+        let Some(served) = self.sequencer.take_guests(request) else {
+            return answer_now(text(
+                "clients of another node ask for what cannot be served",
+            ));
+        };
+        Box::pin(async move {
+            match served.await {
+                Ok(Some(replies)) => {
+                    let mut answer = BytesMut::with_capacity(1 + replies.len());
+                    answer.put_u8(DONE);
+                    answer.put_slice(&replies);
+                    answer.freeze()
+                }
+                Ok(None) => not_leader(None),
+                Err(_) => Bytes::from_static(&[UNKNOWN]),
+            }
+        })
+    }
+
+    /// An index such that reads which have come before may run once it is applied here; `None`
+    /// where nobody can tell.
+    pub async fn read_index(&self) -> Option<u64> {
+        #[cfg(feature = "sim")]
+        if rt::sim::has(rt::sim::Bug::ReadWithoutIndex) {
+            return Some(self.group.applied_index().unwrap_or(0));
+        }
+        #[cfg(feature = "sim")]
+        if rt::sim::has(rt::sim::Bug::NoReadsAfterElection) && self.group.state().term > 1 {
+            return None;
+        }
+        let standing = self.group.standing();
+        if standing.leads {
+            return self.own_read_index(None).await.ok();
+        }
+        let leader = self.group.address_of(standing.leader?)?;
+        let mut request = BytesMut::from(&[READ_INDEX][..]);
+        if let Some(allegiance) = self.group.allegiance() {
+            request.put_u64_le(allegiance.term);
+            request.put_u64_le(allegiance.leader);
+        }
+        let answer = self.transport.call(&leader, request.freeze()).await.ok()?;
+        let (&DONE, index) = answer.split_first()? else {
+            return None;
+        };
+        Some(u64::from_le_bytes(index.try_into().ok()?))
+    }
+
+    async fn own_read_index(&self, said: Option<(u64, Allegiance)>) -> Result<u64, Unavailable> {
+        if self.reads_by_lease.get()
+            && let Ok(index) = self.group.read_lease().await
+        {
+            return Ok(index);
+        }
+        self.group.read_index_for(said).await
+    }
+
+    /// Asks the other members for their digests and compares them with this node's.
+    pub async fn compare_digests(self: Rc<Self>) {
+        let question = self.digests.question(DIGESTS);
+        let state = self.group.state();
+        let name = |member: &Member| format!("node {} ({})", member.id, member.address);
+        let reachable = state.members.iter().filter(|one| one.is_reachable);
+        let others =
+            reachable.filter(|one| one.member.id != state.node_id && !one.member.is_witness);
+        let ask = async |other: &MemberState| -> Option<Told> {
+            let to = other.member.address.parse().ok()?;
+            let call = self.transport.call(&to, question.clone());
+            let answer = net::within(ANSWER_WITHIN, call).await?.ok()?;
+            let points = digests::points_of(done(&answer)?)?;
+            let name = name(&other.member);
+            Some(Told { name, points })
+        };
+        let told = futures::future::join_all(others.map(ask)).await;
+        let told: Vec<Told> = told.into_iter().flatten().collect();
+        let own = state
+            .members
+            .iter()
+            .find(|one| one.member.id == state.node_id);
+        let own = own.map_or(String::new(), |own| name(&own.member));
+        self.digests.compared(&own, &told);
+    }
+
+    /// Answers a call of another node. Its batches are taken before this returns: in the order of
+    /// arrival.
+    pub fn serve(self: &Rc<Self>, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+        match request.first() {
+            Some(&FORWARD) => self.take_batches(request),
+            Some(&READ_INDEX) => {
+                let rpc = self.clone();
+                let said = allegiance(&request[1..]).map(|said| (from, said));
+                Box::pin(async move {
+                    match rpc.own_read_index(said).await {
+                        Ok(index) => {
+                            let mut answer = BytesMut::with_capacity(9);
+                            answer.put_u8(DONE);
+                            answer.put_u64_le(index);
+                            answer.freeze()
+                        }
+                        Err(_) => Bytes::from_static(&[NOT_LEADER]),
+                    }
+                })
+            }
+            Some(&SERVE) => self.serve_guests(request.slice(1..)),
+            Some(&BUSY) => answer_now(vec![DONE, lua::is_busy().into()].into()),
+            Some(&DIGESTS) => {
+                let mut answer = BytesMut::from(&[DONE][..]);
+                let answered = self.digests.answer(&request[1..], &mut answer);
+                answer_now(match answered {
+                    Some(()) => answer.freeze(),
+                    None => text("this version takes other digests"),
+                })
+            }
+            Some(&COPIES) => Box::pin(self.copies.clone().answer(request.clone())),
+            Some(&SYNC_UP_TO) => Box::pin(self.copies.clone().sync_up_to(request.clone())),
+            Some(&PUBLISHED) => self.relay.take_published(request.slice(1..)),
+            Some(&AUDIENCE) => {
+                let answer = self.relay.take_question(&request[1..]);
+                answer.unwrap_or_else(|| answer_now(text("a call was cut")))
+            }
+            Some(&GAP) => {
+                let answer = self.relay.take_gap(&request[1..]);
+                answer_now(answer.unwrap_or_else(|| text("a call was cut")))
+            }
+            Some(&AFTER_SCRIPT) => {
+                let answer = self.relay.after_script(&request[1..]);
+                answer.unwrap_or_else(|| answer_now(text("a call was cut")))
+            }
+            Some(&EVENTUAL) => self.eventual.clone().serve(from, request.slice(1..)),
+            Some(&WHO_IS_THERE) => answer_now(self.who_is_there()),
+            Some(&TOUCHED) => answer_now(self.take_touches(request.slice(1..))),
+            _ => answer_now(text("this version does not know that call")),
+        }
+    }
+
+    fn take_batches(&self, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+        let head = request.get(1..FORWARD_BYTES);
+        let term = head.and_then(|head| head.first_chunk::<8>());
+        let (Some(head), Some(term)) = (head, term) else {
+            return answer_now(text("a call was cut"));
+        };
+        let (sync, term) = (head[8] & SYNC != 0, u64::from_le_bytes(*term));
+        let all = head[8] & ALL != 0;
+        let batches = request.slice(FORWARD_BYTES..);
+        let parts = match entry::parts(&batches) {
+            Some(parts) if !parts.is_empty() => parts,
+            _ => return answer_now(text("batches were cut")),
+        };
+        if !self.group.standing().leads {
+            return answer_now(Bytes::from_static(&[NOT_LEADER]));
+        }
+        if all && self.copies.are_voters_missing() {
+            return answer_now(Bytes::from_static(&[NO_REPLICAS]));
+        }
+        let (sender, ended) = oneshot::channel();
+        let answer = ForeignAnswer::new(sender, parts.len());
+        for (name, range) in parts {
+            self.sequencer.submit_foreign(Foreign {
+                name,
+                commands: batches.slice(range),
+                sync,
+                term,
+                answer: answer.clone(),
+            });
+        }
+        Box::pin(async move {
+            Bytes::from_static(match ended.await {
+                Ok(Ok(())) => &[DONE],
+                Ok(Err(why)) if why.is_refusal() => &[NOT_LEADER],
+                _ => &[UNKNOWN],
+            })
+        })
+    }
+}
+
+/// Whom a node follows, as it says itself.
+fn allegiance(bytes: &[u8]) -> Option<Allegiance> {
+    let (term, leader) = bytes.split_first_chunk::<8>()?;
+    Some(Allegiance {
+        term: u64::from_le_bytes(*term),
+        leader: u64::from_le_bytes(*leader.first_chunk()?),
+    })
+}
+
+/// The answer of a node that does not lead, with the address of who does.
+pub fn not_leader(address: Option<&str>) -> Bytes {
+    let mut answer = BytesMut::new();
+    answer.put_u8(NOT_LEADER);
+    answer.put_slice(address.unwrap_or_default().as_bytes());
+    answer.freeze()
+}
+
+/// Who leads, as an answer says.
+pub fn leader_named(answer: &[u8]) -> Option<NodeAddress> {
+    let address = answer.strip_prefix(&[NOT_LEADER])?;
+    std::str::from_utf8(address).ok()?.parse().ok()
+}
+
+fn answer_now(answer: Bytes) -> LocalBoxFuture<'static, Bytes> {
+    Box::pin(async move { answer })
+}

@@ -1,0 +1,370 @@
+//! Questions that every core answers, and what is made of the answers: `INFO`, `CLIENT LIST`,
+//! `CONFIG SET` and the like. Far from the path of a request.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+
+use crate::client::FollowReport;
+use crate::command::Combine;
+use crate::config::Name;
+use crate::eventual::{self, Held};
+use crate::metrics::{CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, Refusal, SlowEntry};
+use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::reply::ClusterQuery;
+use crate::node::cluster::sentinel::SentinelQuery;
+use crate::node::cluster::view::{Change, ClusterView};
+use crate::node::raft_core::Save;
+use crate::psync::{Asked, Pipe, Replica, ReplicaView};
+use crate::pubsub::{Audience, Listened, PeerAnswer, Query};
+use crate::rdb::Receiver;
+use crate::resp::{Error, Reply};
+use crate::session::Redirect;
+use crate::shard::Caller;
+use crate::tracking::Tracked;
+
+use super::barrier::Pause;
+
+/// What one core asks another.
+#[derive(Debug, Clone)]
+pub enum Question {
+    /// What is measured.
+    Report,
+    /// The connections that the filter selects, as lines of `CLIENT LIST`.
+    Clients(Filter),
+    /// Close the connections that the filter selects.
+    Kill(Filter),
+    /// Settings as pairs of name and value, and the names of those that change.
+    Configure(Vec<(String, String)>, Vec<Name>),
+    /// Keep clients waiting, or no longer.
+    Pause(Option<Pause>),
+    /// Forget what was counted.
+    ResetCounts,
+    /// With names: of these events alone.
+    ResetLatencies(Vec<Vec<u8>>),
+    /// Remove keys that are past their expiry, or leave them until somebody asks for them.
+    RemoveExpired(bool),
+    /// Read every value of the shard anew from its image.
+    Reload,
+    /// Raft core: show this replication id from now on.
+    ChangeReplicationId(u64),
+    /// The slow log, or that it be emptied.
+    SlowLog,
+    ResetSlowLog,
+    /// What users were refused, or that it be forgotten.
+    Refusals,
+    ResetRefusals,
+    /// Raft core: how many other nodes have a write, once they are enough or after so many ms.
+    Copies(Awaited, u64),
+    /// Raft core: write a checkpoint.
+    Checkpoint(Save),
+    /// Raft core: the same, and then send it between two copies of this mark.
+    PourOut(Vec<u8>, Receiver),
+    /// Raft core: let a replica of Redis follow, with a mark for the data that it may have to be sent.
+    Follow(Asked, Vec<u8>),
+    /// End what the client with this `CLIENT ID` waits for, with an error or as its timeout would.
+    Unblock(u64, bool),
+    /// What the receiver knows the connection with this `CLIENT ID` by.
+    Seek(u64),
+    /// Give up what a SHUTDOWN waits for.
+    AbortShutdown,
+    /// Names that are listened to.
+    Audience(Query),
+    /// Raft core: the same of the other nodes.
+    PeersAudience(Query),
+    /// A client of this core watches what others ask from now on (`MONITOR`), or none any more.
+    Watch(usize, bool),
+    /// Raft core: how it sees the cluster.
+    Cluster,
+    /// Raft core: the same, with the leader's word on which members are there.
+    Members,
+    /// Raft core: change the cluster.
+    Change(Change),
+    /// This command, as `mutation` writes it, on the receiver's part of the eventual databases.
+    Share(Vec<u8>, Caller),
+    /// What another node asks of that.
+    Eventual(eventual::Asked),
+    /// The shard's core: keys of its own that lie in a slot, or how many.
+    SlotKeys {
+        db: u8,
+        slot: u16,
+        keys_max: Option<usize>,
+    },
+}
+
+/// What a core answers.
+#[derive(Debug)]
+pub enum Answer {
+    Report(Box<Report>),
+    Lines(Vec<String>),
+    Slow(Vec<SlowEntry>),
+    Refusals(Vec<Refusal>),
+    Count(usize),
+    /// The connection that was asked for, if it is on the core that answers.
+    Client(Option<Redirect>),
+    Cluster(Box<ClusterView>),
+    /// So many other nodes have it.
+    Copies(usize),
+    Keys(Vec<Vec<u8>>),
+    /// The reply of a core to its part of a command.
+    Share(usize, Reply<'static>),
+    Bytes(Vec<u8>),
+    Audience(Audience),
+    /// A line that says what has begun.
+    Status(&'static str),
+    /// What comes instead of a reply.
+    Pipe(Pipe),
+    /// The same for a replica of Redis, which first gets what is there, where it does not go on where it was.
+    Follows(Replica, Option<Pipe>),
+    /// Events of the latency monitor.
+    Events(Vec<&'static str>),
+    /// Done, or why not.
+    Done(Result<(), String>),
+    /// Not done, with an error that has its code word.
+    Refused(Error),
+}
+
+/// What a core measures.
+#[derive(Debug, Default)]
+pub struct Report {
+    pub metrics: CoreMetrics,
+    pub commands_per_second: f64,
+    pub clients: usize,
+    /// Of these wait for something: a key, a pause's end, other nodes.
+    pub blocked: usize,
+    /// Keys of this core's shard that are waited for, and clients that wait with a timeout.
+    pub keys_awaited: usize,
+    pub timeouts: usize,
+    /// Clients that `WATCH`, and a hash of each key that they watch: cores may share keys.
+    pub watching: usize,
+    pub watched_keys: Vec<u64>,
+    pub input_bytes_max: u64,
+    pub output_bytes_max: u64,
+    pub dataset_bytes: u64,
+    /// In use in the whole process when this core was asked: a report takes some itself.
+    pub used_bytes: u64,
+    /// What connections hold of requests and replies.
+    pub clients_bytes: u64,
+    pub keyspace: Vec<KeyspaceInfo>,
+    pub eventual: Held,
+    /// From the Raft core: what it knows of the other nodes' eventual databases.
+    pub eventual_fields: Vec<(String, String)>,
+    pub listening: Listened,
+    pub tracked: Tracked,
+    /// From the core that knows how the server is followed which the cluster follows.
+    pub following: Option<FollowReport>,
+    /// From the Raft core: servers of Redis that follow this node.
+    pub replicas: Vec<ReplicaView>,
+    /// From the Raft core: how long heartbeats took to each node and back.
+    pub trips: Vec<(u64, Histogram)>,
+    /// From the Raft core.
+    pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
+}
+
+/// Which connections `CLIENT LIST` and `CLIENT KILL` mean. Empty: all.
+#[derive(Debug, Clone, Default)]
+pub struct Filter {
+    pub ids: Vec<u64>,
+    pub address: Option<String>,
+    pub local_address: Option<String>,
+    pub user: Option<String>,
+    /// `normal` or `pubsub`; there are no others.
+    pub kind: Option<String>,
+    /// Connections at least this old, in seconds.
+    pub age_s_min: Option<u64>,
+    /// Not this one.
+    pub except: Option<u64>,
+}
+
+/// A walk of this core's shard for another core, or for itself.
+pub(in crate::node) struct SlotScan {
+    /// Whom to answer, under which number.
+    pub from: usize,
+    pub number: u64,
+    pub db: u8,
+    pub slot: u16,
+    /// Keys wanted; `None`: only their count.
+    pub keys_max: Option<usize>,
+    /// Where to go on, in the table's order.
+    pub order: u64,
+    pub keys: Vec<Vec<u8>>,
+    pub count: usize,
+}
+
+/// Questions under way that this core asked.
+#[derive(Default)]
+pub struct Gathers {
+    next: u64,
+    under_way: HashMap<u64, Gather>,
+    /// Walks of this core's shard, for any core, oldest first. Each is one that a client waits
+    /// for, and what a client may wait for is bounded.
+    pub(in crate::node) scans: VecDeque<SlotScan>,
+    /// Questions about this core's keyspace that came while it was lent, with who asked and the number
+    /// of the question. Bounded as the walks are.
+    pub(in crate::node) postponed: Vec<(usize, u64, Box<Question>)>,
+    pub(in crate::node) worked: Worked,
+}
+
+/// Answers that tasks of this core worked for: whom to, under which number. What a client may wait
+/// for bounds them.
+#[derive(Clone, Default)]
+pub struct Worked(Rc<RefCell<Vec<(usize, u64, Answer)>>>);
+
+impl Worked {
+    /// Leaves an answer for the core's main task, which is to be woken.
+    pub fn push(&self, from: usize, number: u64, answer: Answer) {
+        self.0.borrow_mut().push((from, number, answer));
+    }
+
+    pub fn take(&self) -> Vec<(usize, u64, Answer)> {
+        self.0.take()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+}
+
+/// One question: who wants to know, and what came so far.
+pub struct Gather {
+    pub client: u64,
+    pub seq: u32,
+    pub purpose: Purpose,
+    pub answers: Vec<Answer>,
+    missing: usize,
+}
+
+/// What is made of the answers.
+#[derive(Debug, Clone)]
+pub enum Purpose {
+    /// `INFO` with these sections.
+    Info(Vec<String>),
+    MemoryStats,
+    MemoryDoctor,
+    LatencyDoctor,
+    LatencyStages,
+    LatencyLatest,
+    /// `LATENCY HISTORY`, `LATENCY GRAPH` of this event.
+    LatencyHistory(Vec<u8>),
+    LatencyGraph(Vec<u8>),
+    LatencyReset,
+    /// `LATENCY HISTOGRAM` with these commands.
+    LatencyHistogram(Vec<Vec<u8>>),
+    ClientLines,
+    /// `SLOWLOG GET` with at most so many entries; `SLOWLOG LEN`.
+    SlowEntries(usize),
+    SlowCount,
+    /// `ACL LOG` with at most so many entries.
+    Refusals(usize),
+    /// `CLIENT KILL` in its old form answers OK, in its new one a count.
+    Killed {
+        old_form: bool,
+    },
+    Done,
+    /// `WAIT`, `WAITAOF`
+    Copies(Awaited),
+    /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.
+    Status,
+    /// `SYNC`
+    PourOut,
+    /// `PSYNC`, and `SYNC` of who follows.
+    Follow,
+    /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.
+    Shutdown {
+        force: bool,
+    },
+    /// `CLIENT UNBLOCK`: how many it found.
+    Unblocked,
+    /// `SHUTDOWN ABORT`: whether there was one.
+    Aborted,
+    LastSave,
+    Cluster(ClusterQuery),
+    /// `ROLE` while the cluster follows a source.
+    ReplicaRole,
+    /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
+    SlotKeys,
+    /// `PUBSUB ..`
+    Audience(Query),
+    /// The same, which another node asks.
+    AudienceForPeer(PeerAnswer),
+    /// A script that may publish, which comes again with the counts.
+    Census,
+    /// `MONITOR`
+    Watch,
+    /// `CLIENT TRACKING`, which comes again with whom it names.
+    Seek,
+    Sentinel(SentinelQuery),
+    /// A command on eventual databases, of which several cores do their part.
+    Shares(Shares),
+    /// What another node asks of them.
+    Eventual(EventualAnswer),
+    /// `CONFIG SET` of which databases are eventual, with all settings that go with it.
+    Declare(Vec<(String, String)>),
+}
+
+/// How the answers of several cores become one reply.
+#[derive(Debug, Clone)]
+pub enum Shares {
+    Combined(Combine),
+    /// Of `MGET`: the core that has each key, in their order.
+    ByKey(Vec<usize>),
+}
+
+/// One from each core.
+type Parts = Vec<Vec<u8>>;
+
+/// Takes the answers of all cores for another node.
+#[derive(Debug, Clone)]
+pub struct EventualAnswer(Rc<RefCell<Option<oneshot::Sender<Parts>>>>);
+
+impl EventualAnswer {
+    pub fn new(answer: oneshot::Sender<Parts>) -> EventualAnswer {
+        EventualAnswer(Rc::new(RefCell::new(Some(answer))))
+    }
+
+    pub fn give(&self, answers: Vec<Answer>) {
+        let parts = answers.into_iter().filter_map(|answer| match answer {
+            Answer::Bytes(bytes) => Some(bytes),
+            _ => None,
+        });
+        if let Some(answer) = self.0.take() {
+            // Who asked may have given up.
+            let _ = answer.send(parts.collect());
+        }
+    }
+}
+
+impl Gathers {
+    /// Notes a question to `cores` cores and gives it a number.
+    pub fn begin(&mut self, client: u64, seq: u32, purpose: Purpose, cores: usize) -> u64 {
+        self.next += 1;
+        let gather = Gather {
+            client,
+            seq,
+            purpose,
+            answers: Vec::new(),
+            missing: cores,
+        };
+        self.under_way.insert(self.next, gather);
+        self.next
+    }
+
+    /// Forgets the questions that `is_meant` selects, and gives them back.
+    pub fn take(&mut self, is_meant: impl Fn(&Gather) -> bool) -> Vec<Gather> {
+        let taken = self.under_way.extract_if(|_, gather| is_meant(gather));
+        taken.map(|(_, gather)| gather).collect()
+    }
+
+    /// Takes an answer. Gives the question back when it was the last one.
+    pub fn answered(&mut self, number: u64, answer: Answer) -> Option<Gather> {
+        let gather = self.under_way.get_mut(&number)?;
+        gather.answers.push(answer);
+        gather.missing -= 1;
+        if gather.missing > 0 {
+            return None;
+        }
+        self.under_way.remove(&number)
+    }
+}

@@ -1,0 +1,142 @@
+//! Delivery order, and how much one event-loop iteration applies.
+
+use std::sync::Arc;
+
+use crossbeam::channel::unbounded;
+
+use crate::client::{Client, ClientView, Clients, Wait};
+use crate::command::{by_name, mutation};
+use crate::config::{Config, Name};
+use crate::layout::Layout;
+use crate::limits::{CROSS_SHARD_KEY_NS, TURN_COMMANDS_NS};
+use crate::metrics::Counters;
+use crate::node::*;
+use crate::rt::Doorbell;
+use crate::rt::mesh::mesh;
+use crate::shard::{Delivery, Part, Shard};
+use crate::slot::{shard_of, slot_of};
+
+struct NoClients;
+
+impl Clients for NoClients {
+    fn client(&mut self, _id: u64) -> Option<&mut Client> {
+        None
+    }
+
+    fn each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
+
+    fn count(&self, _counters: &mut Counters) {}
+
+    fn kill(&mut self, _id: u64) {}
+
+    fn take_left(&mut self) -> Vec<Wait> {
+        Vec::new()
+    }
+
+    fn configure(&mut self, _config: &Config, _names: &[Name]) {}
+}
+
+/// The first of two cores.
+fn engine() -> Engine {
+    let mesh = mesh(&[(); 2].map(|()| Doorbell::new().unwrap())).remove(0);
+    let (layout, shard) = (Layout::new(2, false), Some(Shard::new(0, 2, 7)));
+    Engine::new(
+        layout,
+        mesh,
+        shard,
+        None,
+        Config::default(),
+        unbounded().0,
+        Shared::new(2),
+    )
+}
+
+fn shard(engine: &mut Engine) -> &mut Shard {
+    engine.shard.as_mut().unwrap()
+}
+
+fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
+    let delivery = Delivery {
+        id,
+        index,
+        now_ms: 1,
+        seed: 1,
+        payload: commands.to_vec().into(),
+        parts: vec![Part {
+            commands: 0..commands.len(),
+            local: None,
+        }],
+        capture: None,
+        digest: None,
+        replace: None,
+    };
+    engine
+        .out
+        .to_self
+        .push_back(Message::Deliver(Arc::new(delivery)));
+}
+
+/// The commands run on the other shard, so this one only routes them.
+#[test]
+fn an_iteration_applies_a_bounded_part_of_the_backlog() {
+    const KEYS: u64 = 1000;
+    const ENTRIES: u64 = 40;
+    assert_eq!(shard_of(slot_of(b"a"), 2), 1);
+    let (mset, mut command) = (by_name(b"mset").unwrap().id, Vec::new());
+    let arguments = [&b"a"[..]; 2 * KEYS as usize];
+    mutation::write_slices(&mut command, mset, mutation::MANY, 0, &arguments);
+    let mut engine = engine();
+    for id in 1..=ENTRIES {
+        deliver(&mut engine, id, id, &command);
+    }
+    let per_iteration = TURN_COMMANDS_NS / (KEYS * CROSS_SHARD_KEY_NS);
+    for iteration in 1..=ENTRIES / per_iteration {
+        engine.begin_turn();
+        if iteration == 3 {
+            // Clients have used up the iteration.
+            engine.metrics.turn.charge(TURN_COMMANDS_NS);
+        }
+        engine.reserve_apply_time();
+        engine.receive(&mut NoClients);
+        // An interrupted delivery ends in the next iteration.
+        assert_eq!(shard(&mut engine).applied(), iteration * per_iteration - 1);
+        assert!(engine.has_work());
+    }
+}
+
+#[test]
+#[should_panic(expected = "delivery 3 received after 1")]
+fn no_delivery_is_missed() {
+    let mut engine = engine();
+    deliver(&mut engine, 1, 1, &[]);
+    deliver(&mut engine, 3, 2, &[]);
+    engine.receive(&mut NoClients);
+}
+
+#[test]
+#[should_panic(expected = "log index 4 delivered after 5")]
+fn a_shard_takes_no_earlier_index() {
+    let mut engine = engine();
+    for (id, index) in [(1, 5), (2, 5), (3, 4)] {
+        deliver(&mut engine, id, index, &[]);
+    }
+    engine.receive(&mut NoClients);
+}
+
+#[test]
+#[should_panic(expected = "log index 8 delivered after 9")]
+fn a_shard_takes_no_index_before_its_checkpoint() {
+    let mut engine = engine();
+    shard(&mut engine).loaded(9);
+    deliver(&mut engine, 1, 8, &[]);
+    engine.receive(&mut NoClients);
+}
+
+#[test]
+#[should_panic(expected = "applied index moves back from 9 to 8")]
+fn a_shard_loads_no_older_checkpoint() {
+    let mut engine = engine();
+    deliver(&mut engine, 1, 9, &[]);
+    engine.receive(&mut NoClients);
+    shard(&mut engine).loaded(8);
+}

@@ -1,0 +1,366 @@
+//! Starts a node with its cores, and stops it.
+//!
+//! The threads of a node, by name:
+//!
+//! | thread | what it does |
+//! |---|---|
+//! | `core-0` .. | the cores |
+//! | `load` | reads the checkpoint at the start |
+//! | `checkpoint` | writes checkpoints |
+//! | `checkpoint-export` | reads the checkpoint for another node |
+//! | `checkpoint-supply` | reads one that came from another node, for the shards |
+//! | `log-segments` | prepares files for the log |
+//! | `log-rows` | writes the log where fjall holds it |
+//! | `log-meta` | writes the vote and the node's id |
+//! | `helper` | one for each core: calls that may block, as reads of cold files |
+//! | `resolve` | looks up a host's name |
+//! | `heartbeat` | speaks for a leader whose core is busy |
+//! | `discard` | frees large memory |
+//! | `changes` | keeps the change feed |
+//!
+//! A node of a cluster accepts clients at once: it may have to hear the rest of the log from the others. A
+//! node that is alone first applies all of its log.
+
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+
+use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
+
+use crate::catalog;
+use crate::changes::FeedWriter;
+use crate::checkpoint::Store;
+use crate::config::Config;
+use crate::error::{Fatal, advice};
+use crate::layout::Layout;
+use crate::log;
+use crate::log::directory::DirectoryLock;
+use crate::node::core::engine::Engine;
+use crate::node::core::event::Event;
+use crate::node::core::message::Message;
+use crate::node::core::shared::Shared;
+use crate::node::raft_core::{SEED, catalog_of_witness, let_go, start_raft, stop_raft};
+use crate::rt::mesh::{Mesh, mesh};
+use crate::rt::{self, Doorbell, Parker, Placement, Ring};
+use crate::shard::Shard;
+
+use super::front::Front;
+use super::main_task::Core;
+
+/// Chunks of the checkpoint that wait for a shard while it is loaded.
+const CHUNKS_LOADING: usize = 16;
+
+/// A running node.
+pub struct Running {
+    threads: Vec<JoinHandle<()>>,
+    stop: Arc<AtomicBool>,
+    doorbells: Vec<Doorbell>,
+    events: Receiver<Event>,
+    sender: Sender<Event>,
+    changes: Option<FeedWriter>,
+    _lock: DirectoryLock,
+}
+
+/// Starts the cores on `layout` with the CPUs `cpus` (empty: none is pinned). `front` makes the
+/// wires of each, on its own thread.
+///
+/// # Errors
+/// When the directory cannot be used, or the process has no descriptors or threads left.
+/// Everything else ends the core that meets it, and [`Running::wait`] says so.
+pub fn start<F, M>(
+    config: Config,
+    layout: Layout,
+    cpus: Vec<usize>,
+    front: M,
+) -> Result<Running, Fatal>
+where
+    F: Front,
+    M: Fn(usize) -> Result<F, Fatal> + Send + Sync + 'static,
+{
+    let directory = config.dir().to_path_buf();
+    log::directory::create(&directory)?;
+    let lock = DirectoryLock::acquire(&directory)?;
+    catalog::directory::enter(&directory)?;
+    let setup =
+        |error: std::io::Error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error)));
+    let doorbells = (0..layout.cores)
+        .map(|_| Doorbell::new())
+        .collect::<Result<Vec<_>, _>>();
+    let doorbells = doorbells.map_err(setup)?;
+    let (sender, events) = unbounded();
+    let stop = Arc::new(AtomicBool::new(false));
+    let undrained = Arc::new(AtomicUsize::new(layout.cores));
+    let (front, mut shared) = (Arc::new(front), Shared::new(layout.cores));
+    let feed_bytes = config.change_feed_bytes();
+    if feed_bytes > 0 {
+        let folder = directory.join("changes");
+        shared.changes =
+            Some(FeedWriter::start(&folder, feed_bytes, layout.shards).map_err(setup)?);
+    }
+    let loaded_index = Arc::<OnceLock<u64>>::default();
+    let (mut loads, store) =
+        spawn_load(directory.join("checkpoint"), layout, loaded_index.clone())?;
+    let mut store = Some(store);
+    let mut threads = Vec::new();
+    for (core, mesh) in mesh::<Message>(&doorbells).into_iter().enumerate() {
+        let start = CoreStart {
+            core,
+            layout,
+            cpu: cpus.get(core).copied(),
+            config: config.clone(),
+            chunks: loads[core].take(),
+            loaded_index: loaded_index.clone(),
+            store: if core == layout.raft_core {
+                store.take()
+            } else {
+                None
+            },
+            doorbell: doorbells[core].clone(),
+            stop: stop.clone(),
+            undrained: undrained.clone(),
+            events: sender.clone(),
+            shared: shared.clone(),
+        };
+        let (front, sender) = (front.clone(), sender.clone());
+        let thread = std::thread::Builder::new()
+            .name(format!("core-{core}"))
+            .spawn(move || {
+                let run = std::panic::AssertUnwindSafe(|| start.run(mesh, &*front));
+                let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
+                    Err(Fatal::Setup(format!(
+                        "core {core} died of a defect: the node stops"
+                    )))
+                });
+                // The node is gone when nobody listens.
+                let _ = sender.send(Event::CoreEnded(core, result));
+            });
+        threads.push(thread.map_err(setup)?);
+    }
+    Ok(Running {
+        threads,
+        stop,
+        doorbells,
+        events,
+        sender,
+        changes: shared.changes,
+        _lock: lock,
+    })
+}
+
+/// What a load hands each core, and its end.
+type Load = (
+    Vec<Option<Receiver<Vec<u8>>>>,
+    Receiver<Result<Store, Fatal>>,
+);
+
+/// Reads the newest checkpoint on threads of its own, each shard's part to its core. Its log index is
+/// in `loaded_index` before any part ends.
+fn spawn_load(
+    directory: PathBuf,
+    layout: Layout,
+    loaded_index: Arc<OnceLock<u64>>,
+) -> Result<Load, Fatal> {
+    let (mut senders, mut receivers) = (Vec::new(), Vec::new());
+    receivers.resize_with(layout.cores, || None);
+    for shard in 0..layout.shards {
+        let (sender, receiver) = bounded::<Vec<u8>>(CHUNKS_LOADING);
+        senders.push(sender);
+        receivers[layout.core_of(shard)] = Some(receiver);
+    }
+    let (done, store) = unbounded();
+    let load = move || -> Result<Store, Fatal> {
+        let store = Store::open(&directory)?;
+        let shown = AtomicU64::new(0);
+        let progress = |entries: u64, all: u64| {
+            // A line for every tenth.
+            let tenth = entries * 10 / all.max(1);
+            if shown.fetch_max(tenth, Ordering::Relaxed) < tenth {
+                tracing::info!("checkpoint: {entries} of {all} keys loaded");
+            }
+        };
+        let sink = |shard: usize| {
+            let sender: Sender<Vec<u8>> = senders[shard].clone();
+            move |chunk| {
+                let gone = |_| Fatal::Setup("a core ended while the checkpoint was loaded".into());
+                sender.send(chunk).map_err(gone)
+            }
+        };
+        if let Some(meta) = store.load(layout.shards, sink, progress)? {
+            // Set once, by this thread alone.
+            let _ = loaded_index.set(meta.origin.index);
+        }
+        Ok(store)
+    };
+    let run = move || drop(done.send(load()));
+    std::thread::Builder::new()
+        .name("load".into())
+        .spawn(run)
+        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error))))?;
+    Ok((receivers, store))
+}
+
+impl Running {
+    /// Where to send [`Event::StopAsked`].
+    pub fn sender(&self) -> Sender<Event> {
+        self.sender.clone()
+    }
+
+    /// The change feed, if there is one.
+    pub fn changes(&self) -> Option<FeedWriter> {
+        self.changes.clone()
+    }
+
+    /// How to wake each core, by its number.
+    pub fn doorbells(&self) -> &[Doorbell] {
+        &self.doorbells
+    }
+
+    /// Waits until the node stops: on request cleanly, or because a core failed.
+    ///
+    /// # Errors
+    /// The first error of a core.
+    pub fn wait(self) -> Result<(), Fatal> {
+        let mut first = Ok(());
+        let mut running = self.threads.len();
+        while running > 0 {
+            let Ok(event) = self.events.recv() else {
+                break;
+            };
+            if let Event::CoreEnded(_, result) = event {
+                running -= 1;
+                if first.is_ok() {
+                    first = result;
+                }
+            }
+            self.stop.store(true, Ordering::SeqCst);
+            self.doorbells.iter().for_each(Doorbell::ring);
+        }
+        for thread in self.threads {
+            // A panic was reported by the thread itself.
+            let _ = thread.join();
+        }
+        if let Some(changes) = &self.changes {
+            changes.end();
+        }
+        first
+    }
+}
+
+/// One core from its first breath to its last.
+struct CoreStart {
+    core: usize,
+    layout: Layout,
+    cpu: Option<usize>,
+    config: Config,
+    /// The shard's part of the checkpoint, where the core has a shard.
+    chunks: Option<Receiver<Vec<u8>>>,
+    /// The log index of the checkpoint, where there is one.
+    loaded_index: Arc<OnceLock<u64>>,
+    /// The store, when it is loaded, on the Raft core.
+    store: Option<Receiver<Result<Store, Fatal>>>,
+    doorbell: Doorbell,
+    stop: Arc<AtomicBool>,
+    undrained: Arc<AtomicUsize>,
+    events: Sender<Event>,
+    shared: Shared,
+}
+
+impl CoreStart {
+    fn run<F: Front>(
+        self,
+        mesh: Mesh<Message>,
+        front: &dyn Fn(usize) -> Result<F, Fatal>,
+    ) -> Result<(), Fatal> {
+        let no_ring = |error: std::io::Error| Fatal::Setup(rt::executor::explain(&error));
+        // The listeners are made first: a port in use is said before anything is loaded.
+        let front = front(self.core)?;
+        let mut shard = self
+            .layout
+            .shard_on(self.core)
+            .map(|shard| Shard::new(shard, self.layout.shards, SEED));
+        if let (Some(shard), Some(chunks)) = (&mut shard, &self.chunks) {
+            for chunk in chunks {
+                let installed = shard.install_chunk(&chunk);
+                installed.map_err(|why| Fatal::Setup(format!("the checkpoint: {why}")))?;
+            }
+            if let Some(index) = self.loaded_index.get() {
+                shard.loaded(*index);
+            }
+        }
+        if let Some(shard) = &mut shard
+            && self.config.is_witness()
+        {
+            shard.set_catalog(catalog_of_witness(&self.config)?);
+        }
+        let store = match &self.store {
+            None => None,
+            Some(store) => Some(store.recv().unwrap_or_else(|_| {
+                Err(Fatal::Setup(
+                    "the thread that loads the checkpoint died".to_string(),
+                ))
+            })?),
+        };
+        let settings = rt::Settings {
+            name: format!("core-{}", self.core),
+            placement: self.cpu.map_or(Placement::Unbound, Placement::Pinned),
+        };
+        rt::executor::run(&settings, self.serve(mesh, shard, store, front)).map_err(no_ring)?
+    }
+
+    async fn serve<F: Front>(
+        self,
+        mesh: Mesh<Message>,
+        shard: Option<Shard>,
+        store: Option<Store>,
+        front: F,
+    ) -> Result<(), Fatal> {
+        let no_ring = |error: std::io::Error| Fatal::Setup(rt::executor::explain(&error));
+        let parker = Parker::new(self.doorbell);
+        let ring = Ring::new(parker.clone()).map_err(no_ring)?;
+        let raft = match store {
+            None => None,
+            Some(store) => {
+                let start = start_raft(&self.config, self.layout, Arc::new(store), parker.clone());
+                Some(ring.drive(start).await?)
+            }
+        };
+        let feed_writer = raft
+            .as_ref()
+            .map(|raft| (raft.group.clone(), raft.log.clone(), raft.cluster.clone()));
+        ring.spin_before_sleep(self.config.spin());
+        let (layout, events) = (self.layout, self.events);
+        let engine = Engine::new(layout, mesh, shard, raft, self.config, events, self.shared);
+        let mut running = Core {
+            engine,
+            front,
+            ring,
+            parker,
+            stop: self.stop,
+            undrained: self.undrained,
+        };
+        let ran = running.run().await;
+        rt::blocking::end();
+        let fault = running.engine.fault();
+        let fault = fault.map(|what| Fatal::Setup(what.to_string()));
+        if let Some((group, log, cluster)) = feed_writer {
+            let stop = stop_raft(&group, &*log, cluster.as_deref());
+            let stopped = running.ring.drive(stop).await;
+            if let Some(raft) = &running.engine.raft {
+                raft.state_machine.backlog.close();
+            }
+            stopped?;
+        }
+        let state_machine = running.engine.raft.as_ref();
+        let state_machine = state_machine.map(|raft| Rc::downgrade(&raft.state_machine));
+        let ring = running.ring.clone();
+        drop(running);
+        if let Some(state_machine) = state_machine {
+            ring.drive(let_go(state_machine)).await;
+        }
+        Ring::forget_current();
+        ran.map_err(|error| Fatal::Setup(format!("the kernel gave up the ring: {error}")))?;
+        fault.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,121 @@
+//! Room for what comes: the leader's shards look for keys that may go. Followers tell it what their
+//! clients read.
+
+use crate::command::{TOUCH, mutation};
+use crate::keyspace::Victims;
+use crate::limits::{DATABASES, HOLES_BYTES_MIN};
+use crate::node::core::engine::Engine;
+use crate::node::core::message::{Message, Reads};
+use crate::node::order::submission::nobodys;
+use crate::node::raft_status::Authority;
+use crate::rt::memory;
+use crate::shard::Caller;
+use crate::slot::{SLOTS, shard_of, slot_of};
+
+/// Holes are looked for where they are more than so large a part of what is in use: 1 in 16.
+const HOLES_SHARE_MIN: u64 = 16;
+
+impl Engine {
+    /// Raft core: has the shards look, where memory runs short. Once a turn.
+    pub(super) fn look_for_room(&mut self) {
+        let Some(raft) = &self.raft else { return };
+        let may = self.startup.is_serving && self.stand.standing.leads() && !self.is_paused();
+        let Some(bytes) = raft.sequencer.wants_victims().filter(|_| may) else {
+            return;
+        };
+        let shards = self.layout.shards;
+        raft.sequencer.ask_for_victims(shards);
+        for shard in 0..shards {
+            let wanted = bytes.div_ceil(shards as u64);
+            let message = Message::FindVictims(wanted);
+            self.out.send(self.layout.core_of(shard), message);
+        }
+    }
+
+    /// Moves keys together where holes between them take much memory.
+    #[inline]
+    pub(super) fn fill_holes(&mut self, parts: usize) {
+        let wasted = memory::wasted();
+        if wasted > HOLES_BYTES_MIN
+            && wasted > memory::in_use() / HOLES_SHARE_MIN
+            && let Some(shard) = &mut self.shard
+        {
+            shard.compact(self.now_ms, parts);
+        }
+    }
+
+    /// Looks for keys that may go, and tells the Raft core.
+    pub(super) fn find_victims(&mut self, bytes: u64) {
+        // The Raft core must see the earlier evictions before it gets more candidates.
+        self.publish_memory();
+        let found = self
+            .shard
+            .as_mut()
+            .map(|shard| shard.find_victims(bytes, self.now_ms));
+        let message = Message::Victims(found.unwrap_or_default().into());
+        self.out.send(self.layout.raft_core, message);
+    }
+
+    /// Has accesses recorded as the policy needs them, and on a follower tells the leader of reads. About ten
+    /// times a second.
+    pub(super) fn report_reads(&mut self) {
+        let follows = matches!(self.stand.standing.authority, Authority::Follower { .. });
+        if let Some(shard) = &mut self.shard {
+            shard.record_accesses();
+            let mut commands = Vec::new();
+            for (db, key) in shard.take_reads(follows) {
+                mutation::write_slices(&mut commands, TOUCH, slot_of(&key), db, &[&key]);
+            }
+            if follows && !commands.is_empty() {
+                self.out
+                    .send(self.layout.raft_core, Message::Touched(commands));
+            }
+        }
+        self.take_touches();
+    }
+
+    /// Raft core of a follower: tells the leader what clients have read.
+    pub(super) fn tell_touches(&self, commands: &[u8]) {
+        let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
+        if let Some(cluster) = cluster {
+            cluster.rpc.tell_touches(commands);
+        }
+    }
+
+    /// Raft core: has the shards note what followers' clients have read.
+    fn take_touches(&mut self) {
+        let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
+        let heard = cluster.map(|cluster| cluster.rpc.touches.take());
+        let mut reads: Vec<Reads> = (0..self.layout.cores).map(|_| Reads::default()).collect();
+        for commands in heard.unwrap_or_default() {
+            let mut rest = &commands[..];
+            while let Some(head) = mutation::head(rest) {
+                let (command, others) = rest.split_at(head.length);
+                rest = others;
+                if head.id != TOUCH || head.db as usize >= DATABASES {
+                    // Not one of these: whoever sent it speaks something else.
+                    break;
+                }
+                let shard = shard_of(head.slot.min(SLOTS as u16 - 1), self.layout.shards);
+                let reads = &mut reads[self.layout.core_of(shard)];
+                reads.commands.extend_from_slice(command);
+                reads.callers.push(Caller {
+                    read: true,
+                    ..nobodys(self.core)
+                });
+            }
+        }
+        for (core, reads) in reads.into_iter().enumerate() {
+            if !reads.callers.is_empty() {
+                self.out.send(core, Message::Reads(reads.into()));
+            }
+        }
+    }
+
+    /// Raft core: takes what a shard has found.
+    pub(super) fn take_victims(&mut self, victims: Victims) {
+        if let Some(raft) = &self.raft {
+            raft.sequencer.add_victims(victims);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! When the next entry follows the one before.
+//!
+//! An entry costs every node a write, a sync and two messages, so fewer and larger ones are better.
+//!
+//! - A node that is alone proposes the next entry as soon as the last write has ended.
+//! - In a cluster, an entry is committed some time after it was written here. Where that time is short beside
+//!   the write, as between machines of one rack, the next entry waits for it. Where it is long, as between
+//!   sites, the next entry leaves at once.
+//! - After a commit, clients get their replies and ask again. An entry that left at once would miss them, and
+//!   two halves of the clients would take turns. So it waits for as many commands as were just answered, for
+//!   half of an entry's time at most. One client alone waits for nobody.
+
+use std::time::{Duration, Instant};
+
+use crate::clock::usual;
+
+/// The next entry waits for more commands for one part in so many of an entry's usual time.
+const COLLECTING_SHARE: u32 = 2;
+
+/// What the leader's entries take. One at a time is measured.
+#[derive(Default)]
+pub struct GroupCommit {
+    measured: Option<Measured>,
+    /// Usually: from the proposal until the entry is written here, and from there until it is
+    /// committed.
+    write: Duration,
+    rest: Duration,
+    collecting: Option<Collecting>,
+}
+
+/// How many commands the next entry waits for, and until when.
+struct Collecting {
+    commands: usize,
+    until: Instant,
+}
+
+struct Measured {
+    tag: u64,
+    proposed: Instant,
+    written: Option<Instant>,
+}
+
+impl GroupCommit {
+    /// An entry was proposed, when those before it had been written.
+    pub fn proposed(&mut self, tag: u64, now: Instant) {
+        self.measured.get_or_insert(Measured {
+            tag,
+            proposed: now,
+            written: None,
+        });
+    }
+
+    /// The newest entry was written here.
+    pub fn written(&mut self, now: Instant) {
+        if let Some(measured) = &mut self.measured {
+            measured.written.get_or_insert(now);
+        }
+    }
+
+    /// An entry has ended, one way or the other.
+    pub fn ended(&mut self, tag: u64, now: Instant) {
+        let Some(measured) = self.measured.take_if(|measured| measured.tag == tag) else {
+            return;
+        };
+        // A quorum of others may have been quicker than this node's disk.
+        let written = measured.written.unwrap_or(now);
+        self.write = usual(self.write, written - measured.proposed);
+        self.rest = usual(self.rest, now - written);
+    }
+
+    /// An entry was committed, with which `commands` were answered, or which wait for the next: as many
+    /// may be there again soon.
+    pub fn collect(&mut self, commands: usize, now: Instant) {
+        let longest = (self.write + self.rest) / COLLECTING_SHARE;
+        self.collecting = self.waits_for_commit().then(|| Collecting {
+            commands,
+            until: now + longest,
+        });
+    }
+
+    /// Until when the next entry waits for more, while `commands` stand in the queue.
+    pub fn collects_until(&mut self, commands: usize, now: Instant) -> Option<Instant> {
+        self.collecting
+            .take_if(|collecting| collecting.commands <= commands || collecting.until <= now);
+        self.collecting.as_ref().map(|collecting| collecting.until)
+    }
+
+    /// Whether the next entry should wait for the commit of the one that was written.
+    pub fn waits_for_commit(&self) -> bool {
+        self.rest * 2 < self.write
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, rest_us: u64) {
+        let mut now = Instant::now();
+        for tag in 0..count {
+            group_commit.proposed(tag, now);
+            // One that leaves meanwhile is not measured.
+            group_commit.proposed(tag + 1, now);
+            now += Duration::from_micros(write_us);
+            group_commit.written(now);
+            now += Duration::from_micros(rest_us);
+            group_commit.written(now);
+            group_commit.ended(tag, now);
+        }
+    }
+
+    #[test]
+    fn a_commit_is_waited_for_where_it_follows_soon() {
+        let mut group_commit = GroupCommit::default();
+        assert!(!group_commit.waits_for_commit());
+        entries(&mut group_commit, 20, 400, 100);
+        assert!(group_commit.waits_for_commit());
+        entries(&mut group_commit, 20, 400, 1000);
+        assert!(!group_commit.waits_for_commit());
+        entries(&mut group_commit, 40, 400, 100);
+        assert!(group_commit.waits_for_commit());
+    }
+
+    #[test]
+    fn an_entry_waits_for_those_who_were_answered_but_not_for_long() {
+        let (mut group_commit, now) = (GroupCommit::default(), Instant::now());
+        let after = |us| now + Duration::from_micros(us);
+        group_commit.collect(10, now);
+        assert_eq!(
+            group_commit.collects_until(1, now),
+            None,
+            "nothing was measured yet"
+        );
+        entries(&mut group_commit, 20, 500, 100);
+        group_commit.collect(10, now);
+        assert_eq!(group_commit.collects_until(9, after(150)), Some(after(300)));
+        assert_eq!(
+            group_commit.collects_until(10, after(150)),
+            None,
+            "all are there"
+        );
+        assert_eq!(
+            group_commit.collects_until(1, after(160)),
+            None,
+            "they were, once"
+        );
+        group_commit.collect(10, now);
+        assert_eq!(
+            group_commit.collects_until(1, after(300)),
+            None,
+            "time is over"
+        );
+        entries(&mut group_commit, 40, 400, 1000);
+        group_commit.collect(10, now);
+        assert_eq!(
+            group_commit.collects_until(1, now),
+            None,
+            "no entry waits here"
+        );
+    }
+}

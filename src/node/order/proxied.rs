@@ -1,0 +1,248 @@
+//! Clients of other nodes, which this one serves as its own: see `proxy`.
+//!
+//! Their commands stand in the queue as a batch of a core that there is not. The shards' replies to it come
+//! here, and leave together.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::channel::oneshot;
+
+use crate::command::{by_id, mutation};
+use crate::error::Unavailable;
+use crate::limits::PEER_ANSWER_BYTES_MAX;
+use crate::resp::{Error, Protocol, encode_error};
+use crate::shard::{Caller, Local};
+
+use super::entry::HEAD_BYTES;
+use super::proxy::{ALL, Answers, READ, RESP3, SYNC};
+use super::sequencer::Sequencer;
+use super::submission::Submission;
+
+/// Stands where a batch's core would.
+pub const ELSEWHERE: usize = usize::MAX;
+
+/// What numbers that stand for a call have, and those of connections have not.
+const GUEST: u64 = 1 << 63;
+
+/// Answers what other nodes ask for their clients.
+#[derive(Default)]
+pub struct ProxiedClients {
+    calls: RefCell<BTreeMap<u64, Proxied>>,
+    /// No number serves twice: a reply may come late.
+    next: Cell<u64>,
+}
+
+/// The commands of one call.
+struct Proxied {
+    /// In the order of the commands.
+    replies: Vec<Option<Vec<u8>>>,
+    missing: usize,
+    bytes: usize,
+    /// The writes are to be on the disk of every voter, and that is not known yet.
+    is_held: bool,
+    sender: oneshot::Sender<Option<Bytes>>,
+}
+
+impl Proxied {
+    fn set(&mut self, place: usize, reply: Vec<u8>) {
+        let Some(found) = self.replies.get_mut(place) else {
+            return;
+        };
+        self.bytes += reply.len();
+        let before = found.replace(reply);
+        match before {
+            Some(before) => self.bytes -= before.len(),
+            None => self.missing -= 1,
+        }
+    }
+
+    /// Layout: `proxy`.
+    fn answer(self, index: u64) {
+        let mut answer = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
+        answer.put_u64_le(index);
+        for reply in self.replies.into_iter().flatten() {
+            answer.put_u32_le(reply.len() as u32);
+            answer.put_slice(&reply);
+        }
+        // Who asked may be gone.
+        let _ = self.sender.send(Some(answer.into()));
+    }
+}
+
+impl Sequencer {
+    /// Takes what another node asks for its clients. Resolves to the answer, or to `None` where certainly
+    /// nothing was done. `None`: it is cut, or this node does not take it.
+    pub fn take_guests(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
+        let number = self.proxied.next.get();
+        let submission = submission(request, GUEST | number)?;
+        let (sender, answer) = oneshot::channel();
+        let callers = &submission.local.callers;
+        let guest = Proxied {
+            replies: callers.iter().map(|_| None).collect(),
+            missing: callers.len(),
+            bytes: 0,
+            is_held: submission.local.all && !submission.commands.is_empty(),
+            sender,
+        };
+        self.proxied.next.set(number + 1);
+        self.proxied.calls.borrow_mut().insert(number, guest);
+        self.submit(submission);
+        self.parker.notify();
+        Some(answer)
+    }
+
+    /// Whether a call is not answered yet.
+    pub fn has_guests(&self) -> bool {
+        !self.proxied.calls.borrow().is_empty()
+    }
+
+    /// A shard has answered a command.
+    pub fn guest_answered(&self, caller: &Caller, reply: Vec<u8>) {
+        self.with_guest(caller.client, |guest| {
+            let reply = match guest.bytes + reply.len() > PEER_ANSWER_BYTES_MAX && guest.bytes > 0 {
+                true => encoded(&TOO_LARGE),
+                false => reply,
+            };
+            guest.set(caller.seq as usize, reply);
+        });
+    }
+
+    /// This node leads no more, and another one has served its guests.
+    pub fn guests_answered(&self, local: &Local, answers: &Answers) {
+        let Some(first) = local.callers.first() else {
+            return;
+        };
+        self.with_guest(first.client, |guest| {
+            guest.is_held = false;
+            for (caller, reply) in local.callers.iter().zip(&answers.replies) {
+                let refusal = || encoded(&Error::new(answers.why.to_string()));
+                let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());
+                guest.set(caller.seq as usize, reply);
+            }
+        });
+    }
+
+    /// A batch was refused. Where nothing else was done of its call, all of that is.
+    pub fn guests_refused(&self, local: &Local, why: &Unavailable) {
+        let Some(first) = local.callers.first() else {
+            return;
+        };
+        // Refused for good, its reads go on.
+        let reads_go_on = *why == Unavailable::NoReplicas;
+        if why.is_refusal() && !reads_go_on {
+            let mut calls = self.proxied.calls.borrow_mut();
+            if let Some(guest) = calls.remove(&(first.client & !GUEST)) {
+                let _ = guest.sender.send(None);
+            }
+            return;
+        }
+        let error = encoded(&Error::new(why.to_string()));
+        self.with_guest(first.client, |guest| {
+            guest.is_held = false;
+            let refused = local.callers.iter();
+            for caller in refused.filter(|caller| !(reads_go_on && caller.read)) {
+                guest.set(caller.seq as usize, error.clone());
+            }
+        });
+    }
+
+    /// Every voter has a batch on disk; or that is not known, as the error says.
+    pub fn guests_released(&self, local: &Local, error: Option<&Error>) {
+        let Some(first) = local.callers.first() else {
+            return;
+        };
+        self.with_guest(first.client, |guest| {
+            guest.is_held = false;
+            if let Some(error) = error {
+                let writes = local.callers.iter().filter(|caller| !caller.read);
+                writes.for_each(|caller| guest.set(caller.seq as usize, encoded(error)));
+            }
+        });
+    }
+
+    /// Answers the call once nothing of it is missing.
+    fn with_guest(&self, client: u64, change: impl FnOnce(&mut Proxied)) {
+        let (number, mut calls) = (client & !GUEST, self.proxied.calls.borrow_mut());
+        let Some(guest) = calls.get_mut(&number) else {
+            return;
+        };
+        change(guest);
+        if guest.missing == 0
+            && !guest.is_held
+            && let Some(guest) = calls.remove(&number)
+        {
+            guest.answer(self.position().index);
+        }
+    }
+}
+
+static TOO_LARGE: Error =
+    Error::fixed("UNCERTAIN the replies together are too large for a node that does not serve");
+
+fn encoded(error: &Error) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_error(error, &mut bytes);
+    bytes
+}
+
+/// The batch of a request, for `client`; `None` where it is cut, or has a command that may wait.
+fn submission(mut request: Bytes, client: u64) -> Option<Submission> {
+    let flags = request.try_get_u8().ok()?;
+    let count = request.try_get_u32_le().ok()? as usize;
+    if count == 0 || count > request.len() {
+        return None;
+    }
+    let commands = request.split_to(count);
+    let length = request.try_get_u32_le().ok()? as usize;
+    if length > request.len() {
+        return None;
+    }
+    let writes = request.split_to(length);
+    let reads = request;
+    let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
+    for (seq, command) in commands.iter().enumerate() {
+        let read = command & READ != 0;
+        let rest = &mut next[usize::from(read)];
+        let head = mutation::head(rest)?;
+        let waits = by_id(head.id)?.waits.is_some();
+        if waits || mutation::args(rest, head, &mut Vec::new()).is_none() {
+            return None;
+        }
+        *rest = &rest[head.length..];
+        callers.push(Caller {
+            client,
+            seq: seq as u32,
+            core: 0,
+            read,
+            ordered: true,
+            protocol: match command & RESP3 {
+                0 => Protocol::Resp2,
+                _ => Protocol::Resp3,
+            },
+        });
+    }
+    if !next.iter().all(|rest| rest.is_empty()) {
+        return None;
+    }
+    let mut batch = Submission {
+        sync: flags & SYNC != 0,
+        local: Local {
+            origin: ELSEWHERE,
+            all: flags & ALL != 0,
+            sync: flags & SYNC != 0,
+            callers,
+            reads: reads.to_vec(),
+            ..Local::default()
+        },
+        ..Submission::default()
+    };
+    if !writes.is_empty() {
+        batch.commands.reserve(HEAD_BYTES + writes.len());
+        batch.commands.resize(HEAD_BYTES, 0);
+        batch.commands.extend_from_slice(&writes);
+    }
+    batch.local.bytes = batch.bytes();
+    Some(batch)
+}

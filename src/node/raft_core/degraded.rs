@@ -1,0 +1,184 @@
+//! Why a node cannot serve all that it is asked, and what it does about it.
+//!
+//! - Its disk is full. The log waits for room, and goes on then. Meanwhile the node leaves the lead to another
+//!   one. It applies only what it has logged, so the leader serves its clients: see `order::proxy`.
+//! - Its disk is stalled. The same holds in a cluster; a single node just waits.
+//! - It was away, or had no room, and has not caught up with what was written since. The same holds.
+//! - Its log has failed: see [`Group::failure`].
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use crate::error::Unavailable;
+use crate::limits::DISK_STALL_MS;
+use crate::node::cluster::membership::Cluster;
+use crate::node::cluster::rpc::Rpc;
+use crate::raft::{Group, Role};
+use crate::rt;
+
+use super::Raft;
+
+/// After how long a node that starts says that it is behind, and how often it tells how far it is.
+const BEHIND_AFTER: Duration = Duration::from_millis(500);
+const TOLD_EVERY: Duration = Duration::from_secs(5);
+
+/// How often it looks for a leader to ask.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// In what condition a node is.
+#[derive(Default)]
+pub struct Condition {
+    /// Much was written while the node was away.
+    is_behind: Rc<Cell<bool>>,
+    /// Its disk was full or stalled at the last check.
+    is_disk_degraded: Cell<bool>,
+    /// The lead is being left to another node.
+    is_leaving: Rc<Cell<bool>>,
+    /// The first read index since the start, until it is taken: entries up to it are replayed.
+    replay_end: Rc<Cell<Option<u64>>>,
+}
+
+impl Condition {
+    /// Of a node that starts. A member of a cluster says how it catches up with the others.
+    pub fn of_start(cluster: Option<&Rc<Cluster>>) -> Condition {
+        let condition = Condition::default();
+        let Some(cluster) = cluster else {
+            // It serves nobody before it has replayed its log.
+            condition.replay_end.set(Some(0));
+            return condition;
+        };
+        let (rpc, is_behind) = (cluster.rpc.clone(), condition.is_behind.clone());
+        let replay_end = Some(condition.replay_end.clone());
+        rt::spawn(async move {
+            if catch_up(rpc, is_behind, replay_end).await {
+                tracing::info!("ready to accept connections");
+            }
+        });
+        condition
+    }
+
+    /// The last log index that is older than this start, once, when it has become known.
+    #[inline]
+    pub fn take_replay_end(&self) -> Option<u64> {
+        self.replay_end.take()
+    }
+
+    /// Whether the node is loading what was written while it was away.
+    pub fn is_loading(&self) -> bool {
+        self.is_behind.get()
+    }
+}
+
+/// Answers whether the node has caught up, and not stopped before. `first_index` gets the first read index.
+async fn catch_up(
+    rpc: Rc<Rpc>,
+    is_behind: Rc<Cell<bool>>,
+    mut first_index: Option<Rc<Cell<Option<u64>>>>,
+) -> bool {
+    let mut told = None;
+    while rpc.group.state().role != Role::Down {
+        let Some(index) = rpc.read_index().await else {
+            rt::sleep(ASK_EVERY).await;
+            continue;
+        };
+        if let Some(first_index) = first_index.take() {
+            first_index.set(Some(index));
+            rpc.sequencer.parker.notify();
+        }
+        let soon = Instant::now() + BEHIND_AFTER;
+        if rpc.group.wait_applied(index, soon).await.is_ok() {
+            is_behind.set(false);
+            return true;
+        }
+        is_behind.set(true);
+        tell(&rpc.group, index, &mut told);
+    }
+    false
+}
+
+/// Says how far a node has come, not too often.
+fn tell(group: &Group, last: u64, told: &mut Option<Instant>) {
+    if told.is_none_or(|at| at.elapsed() > TOLD_EVERY) {
+        *told = Some(Instant::now());
+        let applied = group.applied_index().unwrap_or(0);
+        tracing::info!("catching up: entry {applied} of {last} of the log is applied");
+    }
+}
+
+/// Says how a node replays its log, for as long as somebody waits for that.
+pub async fn tell_replay(group: &Group) {
+    let mut told = Some(Instant::now());
+    loop {
+        rt::sleep(ASK_EVERY).await;
+        let last = group.state().last_index.unwrap_or(0);
+        tell(group, last, &mut told);
+    }
+}
+
+impl Raft {
+    /// Why not everything can be served now.
+    pub fn trouble(&self) -> Option<Unavailable> {
+        if let Some(why) = self.group.failure() {
+            return Some(Unavailable::Poisoned(why));
+        }
+        if self.group.is_witness() {
+            return Some(Unavailable::Witness);
+        }
+        if let Some(why) = self.log.lacks_room() {
+            return Some(Unavailable::NoRoom(why));
+        }
+        if self.group.is_disk_stalled() && !self.group.is_leader() && self.group.has_quorum() {
+            return Some(Unavailable::Busy("the disk of this node is stalled"));
+        }
+        self.condition.is_loading().then_some(Unavailable::Loading)
+    }
+
+    /// Where the disk is full or stalled, has another node lead. About ten times a second.
+    pub fn look_at_room(&self) {
+        let lacks_room = self.log.lacks_room().is_some();
+        let is_degraded = lacks_room || self.group.is_disk_stalled();
+        self.group.decline_lead(is_degraded);
+        match (
+            self.condition.is_disk_degraded.replace(is_degraded),
+            is_degraded,
+        ) {
+            (false, true) if !lacks_room => {
+                tracing::warn!("disk stalled: no write has completed for {DISK_STALL_MS} ms");
+            }
+            // A leader has missed nothing.
+            (true, false) if !self.group.is_leader() => self.catch_up_after_room(),
+            _ => {}
+        }
+        let leads = self.group.is_leader() && !self.is_alone();
+        if !is_degraded || !leads || self.condition.is_leaving.replace(true) {
+            return;
+        }
+        let (group, is_leaving) = (self.group.clone(), self.condition.is_leaving.clone());
+        rt::spawn(async move {
+            match group.transfer(None).await {
+                Ok(leader) if lacks_room => {
+                    tracing::info!("{} leads, whose disk has room", leader.address);
+                }
+                Ok(leader) => tracing::info!("leadership transferred to {}", leader.address),
+                Err(why) => tracing::debug!("leadership transfer failed: {why}"),
+            }
+            is_leaving.set(false);
+        });
+    }
+
+    /// There is room again. What was written meanwhile is missing here.
+    fn catch_up_after_room(&self) {
+        if self.is_alone() || self.condition.is_behind.replace(true) {
+            return;
+        }
+        if let Some(cluster) = &self.cluster {
+            let (rpc, is_behind) = (cluster.rpc.clone(), self.condition.is_behind.clone());
+            rt::spawn(async move {
+                if catch_up(rpc, is_behind, None).await {
+                    tracing::info!("this node has caught up, and serves its clients itself again");
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Whether this node runs when it wants to. A leader that gets no CPU sends no heartbeats, and a follower that
+//! gets none takes its leader for lost: whoever looks for the reason of an election is to find it in the log.
+//!
+//! The kernel says how long a thread has run, and how long it has waited for a CPU.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use crate::node::cluster::conditions::{Troubles, Turn, again};
+use crate::node::cluster::event_log::{Line, lasted};
+
+/// The calling thread's: ns that it ran, ns that it waited for a CPU, and how often it ran.
+const SCHEDULE: &str = "/proc/thread-self/schedstat";
+
+/// A node that did nothing for so long though it had to look around ten times a second was halted.
+const HALTED_MS_MIN: u64 = 1000;
+
+/// What a thread had done by a moment, in ms.
+#[derive(Debug, Clone, Copy, Default)]
+struct Beat {
+    at_ms: u64,
+    ran_ms: u64,
+    waited_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Starved,
+    Halted,
+}
+
+/// Lives on the Raft core.
+pub struct StallDetector {
+    /// `None` where the kernel does not say.
+    schedule: Option<File>,
+    election_ms: u64,
+    last: Option<Beat>,
+    troubles: Troubles<Trouble>,
+}
+
+impl StallDetector {
+    /// Of the calling thread. `election` is the shortest time without a leader before an election.
+    pub fn new(election: Duration) -> StallDetector {
+        StallDetector {
+            // Threads are not simulated.
+            schedule: File::open(SCHEDULE).ok().filter(|_| !cfg!(feature = "sim")),
+            election_ms: election.as_millis() as u64,
+            last: None,
+            troubles: Troubles::default(),
+        }
+    }
+
+    /// What there is to tell. To be called about ten times a second, on the thread that made it.
+    pub fn look(&mut self, now_ms: u64) -> Vec<Line> {
+        let beat = self.schedule.as_ref().and_then(|file| read(file, now_ms));
+        beat.map_or(Vec::new(), |beat| self.follow(beat))
+    }
+
+    fn follow(&mut self, now: Beat) -> Vec<Line> {
+        let Some(last) = self.last.replace(now) else {
+            return Vec::new();
+        };
+        let passed_ms = now.at_ms.saturating_sub(last.at_ms);
+        let waited_ms = now.waited_ms.saturating_sub(last.waited_ms);
+        let ran_ms = now.ran_ms.saturating_sub(last.ran_ms);
+        let election_ms = self.election_ms;
+        let is_starved = waited_ms >= election_ms / 2;
+        let is_halted = passed_ms >= HALTED_MS_MIN && ran_ms + waited_ms < passed_ms / 2;
+        let starved = match self
+            .troubles
+            .follow(Trouble::Starved, is_starved, now.at_ms)
+        {
+            Some(Turn::Begins { .. }) => Some(format!(
+                "this machine is short of CPU: this node waited {waited_ms} ms for its turn. Others take a leader \
+                 for lost that is silent for {election_ms} ms: give the node more CPU, or raise \
+                 cluster-election-ms on every node"
+            )),
+            Some(Turn::Repeated { times }) => Some(format!(
+                "this machine is short of CPU: this node had to wait for its turn {} within a minute",
+                again(times)
+            )),
+            _ => None,
+        };
+        let halted = match self.troubles.follow(Trouble::Halted, is_halted, now.at_ms) {
+            Some(Turn::Begins { .. }) => Some(format!(
+                "this node stood still for {}: its process or its machine was halted, or a disk did not answer",
+                lasted(passed_ms)
+            )),
+            Some(Turn::Repeated { times }) => Some(format!(
+                "this node stood still {} within a minute",
+                again(times)
+            )),
+            _ => None,
+        };
+        let lines = starved.into_iter().chain(halted);
+        let is_warning = true;
+        lines.map(|text| Line { is_warning, text }).collect()
+    }
+}
+
+fn read(file: &File, at_ms: u64) -> Option<Beat> {
+    let mut bytes = [0; 96];
+    let count = file.read_at(&mut bytes, 0).ok()?;
+    let mut numbers = std::str::from_utf8(&bytes[..count])
+        .ok()?
+        .split_whitespace();
+    let mut next_ms = || Some(numbers.next()?.parse::<u64>().ok()? / 1_000_000);
+    Some(Beat {
+        at_ms,
+        ran_ms: next_ms()?,
+        waited_ms: next_ms()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_starved_node_says_so_and_a_busy_one_does_not() {
+        let mut stall_detector = StallDetector::new(Duration::from_millis(300));
+        let mut now = Beat::default();
+        let mut after = |passed_ms, ran_ms, waited_ms| {
+            now.at_ms += passed_ms;
+            now.ran_ms += ran_ms;
+            now.waited_ms += waited_ms;
+            let lines = stall_detector.follow(now).into_iter().map(|line| line.text);
+            lines.collect::<Vec<_>>().join("\n")
+        };
+        assert_eq!(after(100, 1, 0), "");
+        assert_eq!(after(100, 1, 5), "");
+        // One long command.
+        assert_eq!(after(3000, 2990, 10), "");
+        let starved = after(250, 40, 200);
+        assert!(
+            starved.contains("short of CPU") && starved.contains("200 ms for its turn"),
+            "{starved}"
+        );
+        assert!(starved.contains("cluster-election-ms"), "{starved}");
+        assert_eq!(after(100, 1, 0), "");
+        assert_eq!(after(250, 40, 200), "");
+        assert_eq!(after(100, 1, 0), "");
+        assert!(after(60_000, 59_000, 0).contains("once more"));
+        let halted = after(12_000, 1, 1);
+        assert!(halted.contains("stood still for 12 s"), "{halted}");
+    }
+
+    #[test]
+    fn the_kernel_tells_how_long_a_thread_ran() {
+        let file = File::open(SCHEDULE).unwrap();
+        let before = read(&file, 0).unwrap();
+        let begun = std::time::Instant::now();
+        while begun.elapsed() < Duration::from_millis(50) {
+            std::hint::spin_loop();
+        }
+        let after = read(&file, 0).unwrap();
+        let used = |beat: Beat| beat.ran_ms + beat.waited_ms;
+        assert!(used(after) >= used(before) + 30, "{before:?} {after:?}");
+    }
+}

@@ -1,0 +1,400 @@
+//! Between the group and the rest of the node: what is committed goes on to the sequencer, and checkpoints
+//! travel both ways.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+use futures::stream::StreamExt;
+
+use crate::checkpoint::{Origin, Store, Writer};
+use crate::clock;
+use crate::error::Unavailable;
+use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS};
+use crate::log::{Log, Position};
+use crate::node::order::sequencer::Sequencer;
+use crate::psync::Replicas;
+use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::rt::{Moment, net};
+
+use super::backlog::Backlog;
+use super::growth::Growth;
+use super::install::Incoming;
+use super::saves::Saves;
+use super::timed_log::Clockwork;
+
+/// Joins the group to the sequencer, and checkpoints to both.
+pub struct StateMachine {
+    pub sequencer: Rc<Sequencer>,
+    pub store: Arc<Store>,
+    pub backlog: Backlog,
+    /// Index of the last entry applied or checkpoint installed.
+    applied_index: Cell<Option<u64>>,
+    /// The newest membership, opaque.
+    pub membership: RefCell<Bytes>,
+    /// Shards that have not captured their part of the checkpoint under way, and who waits.
+    capturing: RefCell<Option<Capturing>>,
+    /// A checkpoint that another node sends.
+    pub incoming: Incoming,
+    pub saves: Saves,
+    /// Servers of Redis that follow this node.
+    pub replicas: Replicas,
+    /// A checkpoint is being made, from its beginning to its end.
+    writing: Cell<bool>,
+    pub shards: usize,
+    pub seed: u64,
+    pub status: RefCell<Status>,
+    clockwork: Rc<Clockwork>,
+    /// There is no state: of a checkpoint only the place counts.
+    pub is_witness: Cell<bool>,
+    /// The log that a checkpoint must not get ahead of. Unset on a witness, whose checkpoints may.
+    log: Option<Weak<dyn Log>>,
+}
+
+struct Capturing {
+    missing: usize,
+    failed: Option<String>,
+    /// Gone when the checkpoint was given up: the shards find that out.
+    writer: Option<Writer>,
+    done: oneshot::Sender<Result<Writer, String>>,
+}
+
+#[derive(Clone, Default)]
+pub struct Status {
+    pub began_ms: Option<u64>,
+    pub last_ms: u64,
+    pub last_took_ms: Option<u64>,
+    pub last_failed: bool,
+    pub growth: Growth,
+    pub complete: u64,
+    /// Of these none: another node's that took the place of the state.
+    pub installed: u64,
+    pub last_index: u64,
+}
+
+impl StateMachine {
+    /// `seed` fixes the order of the tables. Begins behind the store's newest checkpoint.
+    pub fn new(
+        sequencer: Rc<Sequencer>,
+        store: Arc<Store>,
+        shards: usize,
+        seed: u64,
+        clockwork: Rc<Clockwork>,
+    ) -> StateMachine {
+        let newest = store.newest();
+        let membership = newest.as_ref().map(|meta| meta.origin.membership.clone());
+        let status = Status {
+            last_index: newest.as_ref().map_or(0, |meta| meta.origin.index),
+            ..Status::default()
+        };
+        if let Some(meta) = &newest {
+            sequencer.begin_at(position_of(&meta.origin));
+        }
+        StateMachine {
+            sequencer,
+            store,
+            backlog: Backlog::default(),
+            applied_index: Cell::new(newest.map(|meta| meta.origin.index)),
+            membership: RefCell::new(membership.unwrap_or_default().into()),
+            capturing: RefCell::new(None),
+            incoming: Incoming::default(),
+            saves: Saves::default(),
+            replicas: Replicas::new(shards),
+            writing: Cell::new(false),
+            shards,
+            seed,
+            status: RefCell::new(status),
+            clockwork,
+            is_witness: Cell::new(false),
+            log: None,
+        }
+    }
+
+    /// Asserts that entries are applied once each, in order, without gaps.
+    fn advance_applied(&self, index: u64) {
+        if let Some(last) = self.applied_index.replace(Some(index)) {
+            assert!(index == last + 1, "log index {index} applied after {last}");
+        }
+    }
+
+    /// Completes the setup for a member that logs to `log`.
+    pub fn for_member(mut self, log: &Rc<dyn Log>, is_witness: bool) -> StateMachine {
+        self.is_witness.set(is_witness);
+        self.log = (!is_witness).then(|| Rc::downgrade(log));
+        self
+    }
+
+    /// A shard has captured its part, or could not.
+    pub fn captured(&self, result: Result<(), String>) {
+        let mut capturing = self.capturing.borrow_mut();
+        let Some(under_way) = capturing.as_mut() else {
+            return;
+        };
+        under_way.missing -= 1;
+        under_way.failed = under_way.failed.take().or(result.err());
+        if under_way.missing == 0
+            && let Some(ended) = capturing.take()
+        {
+            let result = match (ended.writer, ended.failed) {
+                (None, _) => Err("it was given up for another node's".to_string()),
+                (Some(_), Some(why)) => Err(why),
+                (Some(writer), None) => Ok(writer),
+            };
+            // Nobody waits any more when the group was stopped.
+            let _ = ended.done.send(result);
+        }
+    }
+
+    /// Whether a checkpoint of the node's own is under way.
+    pub fn is_writing(&self) -> bool {
+        self.writing.get()
+    }
+
+    /// Ends the shards' part of a checkpoint early. What is only being written goes on to its end.
+    pub fn give_up_capture(&self) {
+        if let Some(under_way) = &mut *self.capturing.borrow_mut() {
+            under_way.writer = None;
+        }
+    }
+
+    /// The state is that of another node's checkpoint.
+    pub fn note_installed(&self, index: u64) {
+        let mut status = self.status.borrow_mut();
+        status.last_index = index;
+        status.installed += 1;
+        status.growth.forget();
+        // One that gave way has not failed.
+        status.last_failed = false;
+    }
+
+    /// Other nodes' checkpoints that took the place of this node's state.
+    pub fn installed(&self) -> u64 {
+        self.status.borrow().installed
+    }
+
+    async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
+        self.clear_the_way().await?;
+        let position = self.sequencer.position();
+        let origin = Origin {
+            term: position.term,
+            leader: position.leader,
+            index: position.index,
+            membership: self.membership.borrow().to_vec(),
+            seed: self.seed,
+        };
+        let writer = self.store.begin(origin)?;
+        let (done, all_captured) = oneshot::channel();
+        self.replicas.mark(position.index);
+        self.sequencer.capture(writer.feeder());
+        *self.capturing.borrow_mut() = Some(Capturing {
+            missing: self.shards,
+            failed: None,
+            writer: Some(writer),
+            done,
+        });
+        let captured = all_captured
+            .await
+            .unwrap_or(Err("the node is stopping".to_string()));
+        let writer = captured.map_err(io::Error::other)?;
+        self.sync_log(position.index).await?;
+        let meta = writer.finish().await?;
+        Ok(meta_of(&meta.origin))
+    }
+
+    /// Waits until the log is durable up to `index`. A member applies what a quorum of others has
+    /// committed, so its own log may lag, and startup takes a log that ends before the checkpoint for
+    /// one that lost files.
+    async fn sync_log(&self, index: u64) -> io::Result<()> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::CheckpointAheadOfLog) {
+            return Ok(());
+        }
+        let Some(log) = &self.log else {
+            return Ok(());
+        };
+        let stopping = || io::Error::other("the node is stopping");
+        let (log, begun) = (log.upgrade().ok_or_else(stopping)?, Moment::now());
+        let timeout = Duration::from_millis(CHECKPOINT_LOG_SYNC_MS_MAX);
+        while log.synced() < index {
+            let is_logged = log.last().is_some_and(|last| last.index >= index);
+            if !is_logged || log.lacks_room().is_some() || begun.elapsed() > timeout {
+                let why = format!("the log is not durable up to index {index}");
+                return Err(io::Error::other(why));
+            }
+            let recheck = Duration::from_millis(LOG_ROOM_AGAIN_MS);
+            net::within(recheck, log.sync()).await.transpose()?;
+        }
+        Ok(())
+    }
+}
+
+/// A checkpoint of the node's own is under way, until this is dropped.
+struct Writing<'j> {
+    state_machine: &'j StateMachine,
+    /// What the log had grown by: it counts again where the checkpoint comes to nothing.
+    covered_bytes: u64,
+    is_complete: bool,
+}
+
+impl<'j> Writing<'j> {
+    /// `None` where one is under way already.
+    fn begin(state_machine: &'j StateMachine) -> Option<Writing<'j>> {
+        if state_machine.writing.replace(true) {
+            return None;
+        }
+        let covered_bytes = state_machine.status.borrow_mut().growth.begin();
+        Some(Writing {
+            state_machine,
+            covered_bytes,
+            is_complete: false,
+        })
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            let growth = &mut self.state_machine.status.borrow_mut().growth;
+            growth.count_again(self.covered_bytes, clock::steady_ms());
+        }
+        self.state_machine.writing.set(false);
+        self.state_machine.saves.ended();
+        self.state_machine.incoming.own_ended();
+    }
+}
+
+fn position_of(origin: &Origin) -> Position {
+    Position {
+        term: origin.term,
+        leader: origin.leader,
+        index: origin.index,
+    }
+}
+
+fn meta_of(origin: &Origin) -> CheckpointMeta {
+    CheckpointMeta {
+        position: position_of(origin),
+        membership: Bytes::from(origin.membership.clone()),
+    }
+}
+
+impl Applier for StateMachine {
+    fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes) {
+        self.advance_applied(position.index);
+        self.clockwork.committed();
+        let payload = self.backlog.admit(payload);
+        self.sequencer.committed(position, tag, payload);
+    }
+
+    fn part(&self, position: Position) {
+        self.advance_applied(position.index);
+        self.sequencer.reached(position);
+    }
+
+    fn skip(&self, position: Position, membership: Option<Bytes>) {
+        self.advance_applied(position.index);
+        if let Some(membership) = membership {
+            *self.membership.borrow_mut() = membership;
+        }
+        self.sequencer.skipped(position);
+    }
+
+    fn has_room(&self) -> bool {
+        self.backlog.has_capacity() && self.sequencer.has_room()
+    }
+
+    fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            // The main task empties the sequencer's queue.
+            crate::rt::yield_now().await;
+            self.backlog.wait_for_capacity().await
+        })
+    }
+
+    fn checkpoint(&self) -> Option<CheckpointMeta> {
+        self.store.newest().map(|meta| meta_of(&meta.origin))
+    }
+
+    fn build_checkpoint(
+        &self,
+        _position: Position,
+    ) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
+        Box::pin(async move {
+            let Some(mut writing) = Writing::begin(self) else {
+                let why = "a checkpoint is being written already";
+                return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
+            };
+            let began_ms = clock::now_ms();
+            self.status.borrow_mut().began_ms = Some(began_ms);
+            let result = self.write_checkpoint().await;
+            writing.is_complete = result.is_ok();
+            drop(writing);
+            let mut status = self.status.borrow_mut();
+            status.began_ms = None;
+            status.last_failed = result.is_err();
+            match &result {
+                Ok(meta) => {
+                    status.last_ms = clock::now_ms();
+                    let took_ms = status.last_ms.saturating_sub(began_ms);
+                    status.last_took_ms = Some(took_ms);
+                    status.complete += 1;
+                    let index = meta.position.index;
+                    status.last_index = index;
+                    let newest = self.store.newest();
+                    let [written_bytes, bytes] =
+                        newest.map_or([0; 2], |newest| [newest.written_bytes(), newest.bytes()]);
+                    tracing::info!(index, took_ms, written_bytes, bytes, "checkpoint complete");
+                }
+                Err(error) => tracing::error!("checkpoint failed, the one before stands: {error}"),
+            }
+            result
+        })
+    }
+
+    fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
+        let Some((meta, chunks)) = self.store.export() else {
+            // The store is closed after a disk error. openraft retries a failed transfer, but stops if
+            // it finds no checkpoint.
+            let closed = Err(io::Error::other("the checkpoint store is being reopened"));
+            return Some((
+                self.checkpoint()?,
+                futures::stream::iter([closed]).boxed_local(),
+            ));
+        };
+        Some((meta_of(&meta.origin), chunks.boxed_local()))
+    }
+
+    fn receive(
+        &self,
+        meta: CheckpointMeta,
+        chunks: Chunks,
+    ) -> LocalBoxFuture<'_, io::Result<Chunks>> {
+        match self.is_witness.get() {
+            true => Box::pin(std::future::ready(Ok(chunks))),
+            false => Box::pin(self.receive_pieces(meta, chunks)),
+        }
+    }
+
+    fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+        let index = meta.position.index;
+        if let Some(last) = self.applied_index.replace(Some(index)) {
+            assert!(
+                index >= last,
+                "checkpoint at log index {index} installed after {last}"
+            );
+        }
+        match self.is_witness.get() {
+            true => Box::pin(self.install_place(meta)),
+            false => Box::pin(self.install_received(meta, chunks)),
+        }
+    }
+
+    fn failed(&self, tag: u64, why: Unavailable) {
+        self.sequencer.failed(tag, &why);
+    }
+}

@@ -1,0 +1,215 @@
+//! The newest checkpoint as an RDB file: for `SYNC` (`redis-cli --rdb`, `quorate export`), for scheduled backups, and
+//! for the full sync of a replica, whose command stream follows it.
+
+use std::sync::Arc;
+
+use crate::backup_store::Metadata;
+use crate::catalog::{Catalog, Phase};
+use crate::checkpoint::{Store, Walk};
+use crate::clock;
+use crate::command::users;
+use crate::compat::REDIS_VERSION;
+use crate::error::Fatal;
+use crate::limits::RDB_PART_BYTES;
+use crate::rdb::{FileWriter, Form, Receiver};
+use crate::value::chunk::{ChunkReader, EntryImage, Record};
+use crate::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
+
+use super::pipe::PipeWriter;
+use super::{Losses, Replica};
+
+/// Who gets a snapshot. The marks delimit the file on a connection.
+pub enum Destination {
+    /// A client that sent `SYNC`.
+    Client { mark: Vec<u8> },
+    /// A replica. It `knows_offsets` if it sent `PSYNC`.
+    Replica {
+        replica: Replica,
+        mark: Vec<u8>,
+        knows_offsets: bool,
+    },
+    /// This node's backup thread. It alone gets users and settings.
+    Backup,
+}
+
+/// A snapshot to be sent.
+pub struct Snapshot {
+    pub destination: Destination,
+    pub receiver: Receiver,
+    pub has_functions: bool,
+}
+
+/// Refuses a copy of a keyspace that holds only a part of its source's keys.
+///
+/// # Errors
+/// The cluster is loading the snapshot of a source.
+pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
+    match catalog.source() {
+        Some(source) if source.reached.phase == Phase::Loading => {
+            Err("the data is incomplete: a full sync from the source is in progress".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Snapshot {
+    /// Starts a thread that writes the newest checkpoint to `feeder`. If that fails, the feed ends inside the file.
+    ///
+    /// # Errors
+    /// There is no checkpoint, or no thread.
+    pub fn spawn(self, store: &Store, feeder: Arc<PipeWriter>) -> Result<(), String> {
+        let walk = store.walk().ok_or("there is no checkpoint to read")?;
+        let send = move || {
+            if let Err(why) = self.send(walk, &feeder) {
+                tracing::warn!("snapshot for {} failed: {why}", self.name());
+            }
+        };
+        let thread = std::thread::Builder::new().name("outpour".into());
+        let thread = thread.spawn(send).map_err(|error| error.to_string());
+        thread.map(drop)
+    }
+
+    fn name(&self) -> &'static str {
+        match self.destination {
+            Destination::Client { .. } => "SYNC",
+            Destination::Replica { .. } => "a replica",
+            Destination::Backup => "a backup",
+        }
+    }
+
+    fn send(&self, walk: Walk, feeder: &PipeWriter) -> Result<(), Fatal> {
+        let framing = |mark: &[u8]| [b"$EOF:", mark, b"\r\n"].concat();
+        let (head, mark) = match &self.destination {
+            Destination::Backup => (Vec::new(), Vec::new()),
+            Destination::Client { mark } => (framing(mark), mark.clone()),
+            Destination::Replica {
+                replica,
+                mark,
+                knows_offsets,
+            } => {
+                let Some((id, offset)) = replica.begin_at(walk.index()) else {
+                    return Ok(());
+                };
+                let mut head = Vec::new();
+                if *knows_offsets {
+                    head = format!("+FULLRESYNC {id} {offset}\r\n").into_bytes();
+                }
+                head.extend(framing(mark));
+                (head, mark.clone())
+            }
+        };
+        if !feeder.put(head) {
+            return Ok(());
+        }
+        let Some(omitted) = self.write(walk, feeder)? else {
+            return Ok(());
+        };
+        if let Destination::Replica { replica, .. } = &self.destination {
+            // Before the end of the feed: the connection stays for what follows.
+            replica.loads(omitted);
+        }
+        feeder.put(mark);
+        Ok(())
+    }
+
+    /// Returns the number of omissions, or `None` if the receiver has gone.
+    fn write(&self, walk: Walk, feeder: &PipeWriter) -> Result<Option<u64>, Fatal> {
+        let now_s = (clock::now_ms() / 1000).to_string();
+        let about = [
+            ("redis-ver", REDIS_VERSION),
+            ("redis-bits", "64"),
+            ("ctime", &now_s),
+            ("quorate-ver", env!("CARGO_PKG_VERSION")),
+        ];
+        let mut writer = FileWriter::new(Form::For(self.receiver), self.has_functions, &about);
+        let (mut losses, mut eventual) = (Losses::default(), 0);
+        let mut is_there = true;
+        let read = walk.read(|chunk| {
+            let mut reader = ChunkReader::new(&chunk).map_err(damaged)?;
+            while let Some((record, _)) = reader.next_record().map_err(damaged)? {
+                match record {
+                    Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
+                    Record::Catalog(image) => {
+                        let catalog = Catalog::from_image(image).map_err(Fatal::Setup)?;
+                        eventual = catalog.eventual_databases().count_ones();
+                        self.write_catalog(&catalog, &mut writer)?;
+                    }
+                    _ => {}
+                }
+                if writer.len() >= RDB_PART_BYTES && !feeder.put(writer.take()) {
+                    is_there = false;
+                    return Err(Fatal::Setup("the client has gone".into()));
+                }
+            }
+            Ok(())
+        });
+        if !is_there {
+            return Ok(None);
+        }
+        read?;
+        let omitted = losses.count() + u64::from(eventual);
+        Ok(feeder.put(writer.finish()).then_some(omitted))
+    }
+
+    fn write_entry(
+        &self,
+        entry: &EntryImage<'_>,
+        writer: &mut FileWriter,
+        losses: &mut Losses,
+    ) -> Result<(), Fatal> {
+        let mut put = |value| writer.entry(entry.db.into(), entry.key, entry.expires_at_ms, value);
+        if let Some(string) = string_of_image(entry.value) {
+            put(ValueRef::String(string));
+            return Ok(());
+        }
+        let value = Value::read_image(&mut ImageReader::new(entry.value)).map_err(damaged)?;
+        let mut lose = |loss| losses.add(self.name(), loss, entry.key);
+        if self.receiver.check(value.view(), &mut lose) {
+            writer.entry(
+                entry.db.into(),
+                entry.key,
+                entry.expires_at_ms,
+                value.view(),
+            );
+        }
+        Ok(())
+    }
+
+    fn write_catalog(&self, catalog: &Catalog, writer: &mut FileWriter) -> Result<(), Fatal> {
+        // A replica gets the rest of a source's keys in its command stream.
+        if !matches!(self.destination, Destination::Replica { .. }) {
+            check_complete(catalog).map_err(Fatal::Setup)?;
+        }
+        for (_, library) in catalog.libraries() {
+            writer.library(library.code);
+        }
+        if matches!(self.destination, Destination::Backup) {
+            for (name, value) in metadata(catalog).fields() {
+                writer.aux(name, &value);
+            }
+        }
+        let eventual = (0..u16::BITS as usize).filter(|db| catalog.is_eventual(*db));
+        let eventual: Vec<usize> = eventual.collect();
+        if !eventual.is_empty() {
+            let name = self.name();
+            tracing::warn!("left out for {name}: the keys of eventual databases {eventual:?}");
+        }
+        Ok(())
+    }
+}
+
+fn metadata(catalog: &Catalog) -> Metadata {
+    let (users, settings) = (users(catalog).iter(), catalog.settings());
+    let users = users.map(|user| (user.name().to_vec(), user.rules()));
+    let settings = settings.map(|(name, value)| (name.into(), value.into()));
+    Metadata {
+        users: users.collect(),
+        settings: settings.collect(),
+    }
+}
+
+fn damaged(why: ImageError) -> Fatal {
+    Fatal::Corrupt {
+        what: format!("a value of the checkpoint: {}", why.0),
+    }
+}

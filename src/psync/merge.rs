@@ -1,0 +1,333 @@
+//! The shards' parts, joined in the order of the log.
+
+use std::collections::{HashSet, VecDeque};
+
+use crate::keyspace::Propagated;
+use crate::resp::{Args, Decoder, encode_array_header, encode_bulk};
+
+/// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
+/// `MULTI` that it is in.
+pub(super) const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
+
+/// A command as it is sent, and its database.
+type Command<'c> = (u8, &'c [u8]);
+
+/// What one shard has changed since it last told.
+pub struct Part {
+    pub shard: usize,
+    /// It has run the log up to this index: with this part, all that it changed until there is told.
+    pub upto: u64,
+    pub passed: Propagated,
+}
+
+/// What comes next for those who follow.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Piece {
+    pub bytes: Vec<u8>,
+    /// Behind it, they have the state at this log index.
+    pub index: u64,
+    /// A checkpoint begins with that state: whoever is sent it goes on here.
+    pub is_mark: bool,
+}
+
+/// Joins the parts. What waits here is what one shard has run and another has not, which is bounded as deliveries are.
+pub(super) struct Joining {
+    shards: Vec<Told>,
+    /// Up to this log index everything was handed on.
+    complete: u64,
+    /// Log indexes at which checkpoints begin, still to come.
+    marks: VecDeque<u64>,
+    /// The database that who follows has selected.
+    db: Option<u8>,
+    /// Before the first mark, shards may not have written everything down.
+    has_begun: bool,
+}
+
+#[derive(Default)]
+struct Told {
+    upto: u64,
+    parts: VecDeque<Propagated>,
+    /// Commands of the first part that were handed on.
+    at: usize,
+}
+
+impl Told {
+    fn next_version(&self) -> Option<u64> {
+        self.parts.front()?.version_at(self.at)
+    }
+}
+
+impl Joining {
+    pub fn new(shards: usize) -> Joining {
+        Joining {
+            shards: (0..shards).map(|_| Told::default()).collect(),
+            complete: 0,
+            marks: VecDeque::new(),
+            db: None,
+            has_begun: false,
+        }
+    }
+
+    /// Forgets what was told, but for how far each shard has run.
+    pub fn begin_anew(&mut self) {
+        for told in &mut self.shards {
+            (told.at, _) = (0, told.parts.clear());
+        }
+        self.marks.clear();
+        (self.db, self.has_begun) = (None, false);
+    }
+
+    /// A checkpoint begins with the state at this log index, behind which nothing was delivered yet.
+    pub fn mark(&mut self, index: u64) -> Option<Piece> {
+        if self.complete < index {
+            self.marks.push_back(index);
+            return None;
+        }
+        Some(self.begin_at(index, Vec::new()))
+    }
+
+    /// The piece that ends where a checkpoint begins.
+    fn begin_at(&mut self, index: u64, bytes: Vec<u8>) -> Piece {
+        // Who begins there has selected nothing.
+        (self.db, self.has_begun) = (None, true);
+        self.complete = index;
+        Piece {
+            bytes,
+            index,
+            is_mark: true,
+        }
+    }
+
+    /// Takes a part, and answers with what is complete by it.
+    pub fn take(&mut self, part: Part) -> Vec<Piece> {
+        let Some(told) = self.shards.get_mut(part.shard) else {
+            return Vec::new();
+        };
+        told.upto = told.upto.max(part.upto);
+        if !part.passed.is_empty() {
+            told.parts.push_back(part.passed);
+        }
+        let upto = self.shards.iter().map(|told| told.upto).min().unwrap_or(0);
+        let mut pieces = Vec::new();
+        while let Some(index) = self.marks.front().copied().filter(|index| *index <= upto) {
+            self.marks.pop_front();
+            let bytes = self.write(index);
+            pieces.push(self.begin_at(index, bytes));
+        }
+        if upto > self.complete {
+            let bytes = self.write(upto);
+            self.complete = upto;
+            if self.has_begun {
+                pieces.push(Piece {
+                    bytes,
+                    index: upto,
+                    is_mark: false,
+                });
+            }
+        }
+        pieces
+    }
+
+    /// What is there up to a log index, as those who follow read it.
+    fn write(&mut self, upto: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        loop {
+            let next = self.shards.iter_mut();
+            let next = next.filter_map(|told| Some((told.next_version()?, told)));
+            let Some((version, told)) = next.min_by_key(|(version, _)| *version) else {
+                return out;
+            };
+            if version >> 24 > upto {
+                return out;
+            }
+            let Some(part) = told.parts.front() else {
+                return out;
+            };
+            let commands = part.mutation_at(told.at);
+            let count = commands.len();
+            match count {
+                1 => put_each(commands, &mut self.db, &mut out),
+                _ => put_mutation(commands, &mut self.db, &mut out),
+            }
+            told.at += count;
+            if told.next_version().is_none() {
+                (told.at, _) = (0, told.parts.pop_front());
+            }
+        }
+    }
+}
+
+/// Appends the commands of one mutation so that nobody sees half of it; but when fields of hashes expire is told
+/// behind the rest. Where a later command needs one of these hashes as it is then, that comes behind both.
+fn put_mutation<'c>(
+    commands: impl Iterator<Item = Command<'c>>,
+    selected: &mut Option<u8>,
+    out: &mut Vec<u8>,
+) {
+    let (mut together, mut behind) = (Vec::new(), Vec::new());
+    let mut hashes = HashSet::new();
+    for (db, command) in commands {
+        if command.starts_with(FIELD_EXPIRY) {
+            with_args(command, |args| {
+                hashes.extend(args.at(1).map(<[u8]>::to_vec));
+            });
+            behind.push((db, command));
+            continue;
+        }
+        let needs = |args: Args<'_>| {
+            args.is(0, "swapdb") || args.iter_from(1).any(|word| hashes.contains(word))
+        };
+        if !behind.is_empty() && with_args(command, needs) {
+            put_together(&std::mem::take(&mut together), selected, out);
+            put_each(behind.drain(..), selected, out);
+            hashes.clear();
+        }
+        together.push((db, command));
+    }
+    put_together(&together, selected, out);
+    put_each(behind, selected, out);
+}
+
+/// Appends commands that are carried out as one.
+fn put_together(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
+    if commands.len() < 2 {
+        return put_each(commands.iter().copied(), selected, out);
+    }
+    let before = *selected;
+    put(&[b"MULTI"], out);
+    put_each(commands.iter().copied(), selected, out);
+    put(&[b"EXEC"], out);
+    // An old server that does not know one of them does none, `SELECT` neither.
+    *selected = selected.filter(|db| Some(*db) == before);
+}
+
+/// Appends commands, each for its database.
+fn put_each<'c>(
+    commands: impl IntoIterator<Item = Command<'c>>,
+    selected: &mut Option<u8>,
+    out: &mut Vec<u8>,
+) {
+    for (db, command) in commands {
+        if *selected != Some(db) {
+            put(&[b"SELECT", db.to_string().as_bytes()], out);
+            *selected = Some(db);
+        }
+        out.extend_from_slice(command);
+    }
+}
+
+/// Looks at the words of a command that was encoded here.
+fn with_args<R>(command: &[u8], look: impl FnOnce(Args<'_>) -> R) -> R {
+    let mut decoder = Decoder::default();
+    let decoded = decoder.decode(command);
+    debug_assert!(decoded.is_ok(), "{decoded:?}");
+    look(Args::new(command, decoder.spans()))
+}
+
+/// Appends a command.
+pub(super) fn put(words: &[&[u8]], out: &mut Vec<u8>) {
+    encode_array_header(words.len(), out);
+    words.iter().for_each(|word| encode_bulk(word, out));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(shard: usize, upto: u64, commands: &[(u64, u8, &str)]) -> Part {
+        let mut passed = Propagated::default();
+        for (version, db, word) in commands {
+            passed.put(*version, *db, &[word.as_bytes()]);
+        }
+        Part {
+            shard,
+            upto,
+            passed,
+        }
+    }
+
+    /// The words of a piece, with its index; in brackets where a checkpoint begins behind it.
+    fn shown(pieces: Vec<Piece>) -> Vec<String> {
+        let pieces = pieces.into_iter().map(|piece| {
+            let text = String::from_utf8(piece.bytes).unwrap();
+            let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
+            let words = words.collect::<Vec<_>>().join(" ");
+            match piece.is_mark {
+                true => format!("({words}) {}", piece.index),
+                false => format!("{words} {}", piece.index),
+            }
+        });
+        pieces.collect()
+    }
+
+    const fn at(index: u64, place: u64) -> u64 {
+        index << 24 | place
+    }
+
+    /// One mutation, as it is told to those who have selected database 0.
+    fn told(lines: &[&str]) -> String {
+        let mut passed = Propagated::default();
+        for line in lines {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            passed.put(at(1, 0), 0, &words);
+        }
+        let mut bytes = Vec::new();
+        put_mutation(passed.mutation_at(0), &mut Some(0), &mut bytes);
+        let text = String::from_utf8(bytes).unwrap();
+        let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn when_fields_expire_is_told_behind_the_rest() {
+        let expiry = "HPEXPIREAT h 9 FIELDS 1 f";
+        assert_eq!(
+            told(&["HSET h f v", expiry, "SET a b"]),
+            format!("MULTI HSET h f v SET a b EXEC {expiry}")
+        );
+        assert_eq!(
+            told(&["HSET h f v", expiry]),
+            format!("HSET h f v {expiry}")
+        );
+        // The field has no expiry behind the second one, and the hash has another name behind the third.
+        for next in ["HSET h f w", "RENAME h i", "swapdb 0 1"] {
+            assert_eq!(
+                told(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
+                format!("MULTI SET a b HSET h f v EXEC {expiry} MULTI {next} SET a c EXEC")
+            );
+        }
+    }
+
+    #[test]
+    fn parts_are_joined_in_the_order_of_the_log() {
+        let mut joining = Joining::new(2);
+        // Of what was before the first checkpoint nobody knows if it is all.
+        assert!(
+            joining
+                .take(part(0, 4, &[(at(4, 0), 0, "early")]))
+                .is_empty()
+        );
+        assert!(joining.mark(5).is_none());
+        assert!(joining.take(part(1, 5, &[])).is_empty());
+        let begun = joining.take(part(0, 7, &[(at(6, 1), 0, "b"), (at(7, 0), 2, "d")]));
+        assert_eq!(shown(begun), ["() 5"]);
+        let more = part(
+            1,
+            6,
+            &[(at(6, 0), 0, "a"), (at(6, 2), 1, "c"), (at(6, 2), 1, "C")],
+        );
+        assert_eq!(
+            shown(joining.take(more)),
+            ["SELECT 0 a b MULTI SELECT 1 c C EXEC 6"]
+        );
+        // One more checkpoint, where everything was told already: who begins there selects anew.
+        assert_eq!(shown(Vec::from_iter(joining.mark(6))), ["() 6"]);
+        assert_eq!(shown(joining.take(part(1, 9, &[]))), ["SELECT 2 d 7"]);
+        assert!(joining.mark(9).is_none());
+        let last = part(0, 10, &[(at(8, 0), 2, "e"), (at(10, 0), 2, "f")]);
+        assert_eq!(shown(joining.take(last)), ["(e) 9"]);
+        assert_eq!(shown(joining.take(part(1, 10, &[]))), ["SELECT 2 f 10"]);
+        joining.begin_anew();
+        assert!(joining.take(part(0, 11, &[])).is_empty());
+    }
+}

@@ -1,0 +1,173 @@
+//! Replicas of Redis or Valkey that follow this node by `PSYNC`.
+//!
+//! ```text
+//! shards --Part--> join.rs (Raft core) --Piece--> stream.rs --> the cores of the replicas' connections
+//! ```
+//! Every shard writes down what it changes, as commands (`command/propagation.rs`), while somebody follows and not
+//! otherwise. The Raft core joins the shards' parts in the order of the log. A replica is first sent a checkpoint,
+//! then what stands behind its place in the log.
+//!
+//! Invariants
+//! - A checkpoint at a log index, and the commands behind that index, are the state of this node: none is missing,
+//!   and none comes twice.
+//! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
+//! - A stream belongs to this node and this run. Who followed another node is sent everything.
+//! - What is kept for those who are slow is bounded by `client-output-buffer-limit replica`. Who falls behind that is
+//!   cut off.
+//!
+//! Not done here: how a connection sends it (`server/connection.rs`), the checkpoint as a file (`full_sync.rs`).
+
+mod full_sync;
+mod losses;
+mod merge;
+mod pipe;
+mod stream;
+mod translate;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::config::{Config, OutputLimit};
+use crate::rdb::Receiver;
+
+use merge::{Joining, Piece};
+use stream::Stream;
+use translate::translate;
+
+pub use full_sync::{Destination, Snapshot, check_complete};
+pub use losses::Losses;
+pub use merge::Part;
+pub use pipe::{Pipe, PipeReader, PipeWriter};
+use stream::Backlog;
+pub use stream::{Asked, Replica, ReplicaView};
+
+/// Whether anybody follows: then every shard writes down what it changes. All cores share it.
+#[derive(Clone, Default)]
+pub struct HasReplicas(Arc<AtomicBool>);
+
+impl HasReplicas {
+    #[inline]
+    pub fn is(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    pub fn set(&self, is_followed: bool) {
+        self.0.store(is_followed, Ordering::SeqCst);
+    }
+}
+
+/// A connection that has something to send: its core, and what that knows it by.
+pub type Waiting = (usize, u64);
+
+/// The streams, as the Raft core makes them.
+pub struct Replicas {
+    joining: RefCell<Joining>,
+    /// One for each kind of replica that follows, or did within `repl-backlog-ttl`. There are only a few kinds.
+    streams: RefCell<Vec<(Receiver, Stream)>>,
+    limits: Cell<(Backlog, OutputLimit)>,
+}
+
+impl Replicas {
+    pub fn new(shards: usize) -> Replicas {
+        Replicas {
+            joining: RefCell::new(Joining::new(shards)),
+            streams: RefCell::default(),
+            limits: Cell::default(),
+        }
+    }
+
+    /// Lets one more follow. Answers whether it may go on where it was; else it is to be sent a checkpoint that
+    /// begins from now on, once the cores know that the node is [`HasReplicas`].
+    pub fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
+        let mut streams = self.streams.borrow_mut();
+        if streams.is_empty() {
+            self.joining.borrow_mut().begin_anew();
+        }
+        let found = streams.iter().position(|one| one.0 == asked.receiver);
+        let at = found.unwrap_or_else(|| {
+            let (stream, (backlog, limit)) = (Stream::default(), self.limits.get());
+            stream.tick(backlog, limit, now_ms);
+            stream.begin_anew();
+            streams.push((asked.receiver, stream));
+            streams.len() - 1
+        });
+        streams[at].1.attach(asked, now_ms)
+    }
+
+    fn is_on(&self) -> bool {
+        !self.streams.borrow().is_empty()
+    }
+
+    /// Appends a piece to every stream, in the form that its replicas read.
+    fn append(&self, mut piece: Piece) {
+        let streams = self.streams.borrow();
+        for (at, (receiver, stream)) in streams.iter().enumerate() {
+            let mut lose = |loss, key: &[u8]| stream.lose(loss, key);
+            let bytes = match translate(&piece.bytes, *receiver, &mut lose) {
+                Some(translated) => translated,
+                None if at + 1 == streams.len() => std::mem::take(&mut piece.bytes),
+                None => piece.bytes.clone(),
+            };
+            stream.append(Piece { bytes, ..piece });
+        }
+    }
+
+    /// A checkpoint begins with the state at this log index.
+    pub fn mark(&self, index: u64) {
+        if self.is_on()
+            && let Some(piece) = self.joining.borrow_mut().mark(index)
+        {
+            self.append(piece);
+        }
+    }
+
+    /// The state was replaced by another node's: whoever follows has to begin anew.
+    pub fn replaced(&self) {
+        if self.is_on() {
+            self.joining.borrow_mut().begin_anew();
+            let streams = self.streams.borrow();
+            streams.iter().for_each(|(_, stream)| stream.begin_anew());
+        }
+    }
+
+    /// Takes what a shard has changed. Answers who has something to send.
+    pub fn take(&self, part: Part) -> Vec<Waiting> {
+        if !self.is_on() {
+            return Vec::new();
+        }
+        let pieces = self.joining.borrow_mut().take(part);
+        if pieces.is_empty() {
+            return Vec::new();
+        }
+        pieces.into_iter().for_each(|piece| self.append(piece));
+        let streams = self.streams.borrow();
+        streams.iter().flat_map(|one| one.1.waiting()).collect()
+    }
+
+    /// About ten times a second: gives signs of life, cuts off who is silent or slow, and ends a stream when nobody
+    /// has followed it for long. Answers whether any goes on, and who has something to send.
+    pub fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<Waiting>) {
+        let limit = config.output_limits().replica;
+        let backlog = Backlog {
+            bytes: config.backlog_bytes(),
+            ttl_ms: config.backlog_ttl_ms(),
+        };
+        self.limits.set((backlog, limit));
+        let mut waiting = Vec::new();
+        self.streams.borrow_mut().retain(|(_, stream)| {
+            if stream.tick(backlog, limit, now_ms) {
+                waiting.extend(stream.waiting());
+            }
+            stream.is_on()
+        });
+        (self.is_on(), waiting)
+    }
+
+    /// Who follows, for `INFO`. The last write is at this index of the log.
+    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+        let streams = self.streams.borrow();
+        let views = streams.iter().map(|one| one.1.views(written_index, now_ms));
+        views.flatten().collect()
+    }
+}

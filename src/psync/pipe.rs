@@ -1,0 +1,173 @@
+//! Bytes that a thread makes for a client, more than fit into a reply: what `SYNC` sends.
+//!
+//! The thread waits while the client does not read. The core never does: it takes what is there when the socket has
+//! room, and looks again about ten times a second. Another thread may read it as well.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use crate::limits::FEED_BYTES_MAX;
+
+/// The client's end.
+pub struct Pipe(Arc<Shared>);
+
+/// The thread's end. The client's stream ends where it is dropped.
+pub struct PipeWriter(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    pieces: VecDeque<Vec<u8>>,
+    bytes: usize,
+    has_begun: bool,
+    has_ended: bool,
+    is_dropped: bool,
+}
+
+impl Shared {
+    /// Each change leaves the state whole: a poisoned lock does no harm.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wait<'s>(&'s self, state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
+        let waited = self.changed.wait(state);
+        waited.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Pipe {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Feed({} bytes)", self.0.lock().bytes)
+    }
+}
+
+impl Pipe {
+    pub fn new() -> (Pipe, PipeWriter) {
+        let shared = Arc::<Shared>::default();
+        (Pipe(shared.clone()), PipeWriter(shared))
+    }
+
+    /// Takes what there is, with `out` as the next piece. Answers whether nothing more comes.
+    pub fn take(&self, out: &mut Vec<u8>) -> bool {
+        let mut state = self.0.lock();
+        if let Some(piece) = state.pieces.pop_front() {
+            state.bytes -= piece.len();
+            match out.is_empty() {
+                true => *out = piece,
+                false => out.extend_from_slice(&piece),
+            }
+            self.0.changed.notify_one();
+        }
+        state.has_ended && state.pieces.is_empty()
+    }
+
+    /// The next piece, once it is there. `None`: nothing more comes.
+    fn wait(&self) -> Option<Vec<u8>> {
+        let mut state = self.0.lock();
+        while state.pieces.is_empty() && !state.has_ended {
+            state = self.0.wait(state);
+        }
+        let piece = state.pieces.pop_front()?;
+        state.bytes -= piece.len();
+        self.0.changed.notify_one();
+        Some(piece)
+    }
+}
+
+/// The client's end for a thread that waits.
+pub struct PipeReader {
+    feed: Pipe,
+    piece: Vec<u8>,
+    taken: usize,
+}
+
+impl From<Pipe> for PipeReader {
+    fn from(feed: Pipe) -> PipeReader {
+        PipeReader {
+            feed,
+            piece: Vec::new(),
+            taken: 0,
+        }
+    }
+}
+
+impl Read for PipeReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.taken == self.piece.len() {
+            match self.feed.wait() {
+                Some(piece) => (self.piece, self.taken) = (piece, 0),
+                None => return Ok(0),
+            }
+        }
+        let rest = &self.piece[self.taken..];
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
+        self.taken += count;
+        Ok(count)
+    }
+}
+
+impl Drop for Pipe {
+    fn drop(&mut self) {
+        self.0.lock().is_dropped = true;
+        self.0.changed.notify_one();
+    }
+}
+
+impl PipeWriter {
+    /// Hands bytes over, waiting for room. False where the client is gone.
+    pub fn put(&self, bytes: Vec<u8>) -> bool {
+        let mut state = self.0.lock();
+        while state.bytes > FEED_BYTES_MAX && !state.is_dropped {
+            state = self.0.wait(state);
+        }
+        state.has_begun = true;
+        state.bytes += bytes.len();
+        state.pieces.push_back(bytes);
+        self.0.changed.notify_one();
+        !state.is_dropped
+    }
+
+    /// Sends a newline, which a replica skips before its snapshot. Never waits. Returns false, and sends nothing, once
+    /// [`PipeWriter::put`] was called or the client is gone.
+    pub fn keep_alive(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_preparing = !state.has_begun && !state.is_dropped;
+        if is_preparing && state.pieces.is_empty() {
+            state.bytes += 1;
+            state.pieces.push_back(b"\n".to_vec());
+        }
+        is_preparing
+    }
+}
+
+impl Drop for PipeWriter {
+    fn drop(&mut self) {
+        self.0.lock().has_ended = true;
+        self.0.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_keep_alive_follows_the_first_data() {
+        let (feed, feeder) = Pipe::new();
+        assert!(feeder.keep_alive() && feeder.keep_alive());
+        feeder.put(b"$EOF".to_vec());
+        assert!(!feeder.keep_alive());
+        drop(feeder);
+        let mut out = Vec::new();
+        while !feed.take(&mut out) {}
+        assert_eq!(out, b"\n$EOF");
+    }
+}

@@ -1,0 +1,505 @@
+//! The stream that replicas read: its last bytes, and how far each of them is.
+//!
+//! The Raft core appends. The cores of the replicas' connections take from it, and the threads that send checkpoints
+//! ask where one goes on. Nobody holds the lock for longer than a copy of [`STREAM_TAKE_BYTES`] takes.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::clock;
+use crate::config::OutputLimit;
+use crate::limits::{REPLICA_PING_MS, REPLICA_SILENCE_MS, STREAM_BLOCK_BYTES, STREAM_TAKE_BYTES};
+use crate::rdb::{Loss, Receiver};
+use crate::rt;
+
+use super::Waiting;
+use super::losses::Losses;
+use super::merge::{Piece, put};
+
+/// Blocks that take so much are freed on another thread.
+const LARGE_BYTES: usize = 1 << 20;
+
+/// Places of checkpoints that are remembered: one is sent soon, or not at all.
+const MARKS: usize = 16;
+
+/// How long a checkpoint may lie on the disk before every shard has told what came before it.
+const MARK_PATIENCE: Duration = Duration::from_secs(30);
+
+/// What is kept for replicas that were cut off.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Backlog {
+    pub bytes: u64,
+    /// For how long when none follows any more. `None`: for ever.
+    pub ttl_ms: Option<u64>,
+}
+
+/// What a replica asks for.
+#[derive(Debug, Clone)]
+pub struct Asked {
+    /// The stream that it has followed, and the offset of the next byte that it wants, from 1 on.
+    pub onward: Option<(String, u64)>,
+    /// Where it says that it is.
+    pub address: String,
+    pub port: u16,
+    /// It counts offsets: it came by `PSYNC`.
+    pub knows_offsets: bool,
+    pub receiver: Receiver,
+    /// Its connection.
+    pub connection: Waiting,
+}
+
+/// A replica as `INFO` shows it.
+#[derive(Debug, Clone)]
+pub struct ReplicaView {
+    pub address: String,
+    pub port: u16,
+    pub state: &'static str,
+    /// The log index up to which it is known to have everything. `None`: it has all that there is.
+    pub index: Option<u64>,
+    /// How long it has not been heard of.
+    pub silent_ms: u64,
+    /// Values that it did not get in full, and eventual databases. An upper bound after a partial resync.
+    pub omitted: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Stream(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    marked: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// 40 hexadecimal digits. Empty while nobody follows.
+    id: String,
+    blocks: VecDeque<Block>,
+    /// Bytes that there ever were, and those up to the last command, signs of life left out.
+    end: u64,
+    commands_end: u64,
+    /// The log index up to which everything is there.
+    index: u64,
+    /// Log indexes of checkpoints, and where the stream goes on behind them.
+    marks: VecDeque<(u64, u64)>,
+    followers: Vec<ReplicaState>,
+    next_number: u64,
+    backlog: Backlog,
+    limit: OutputLimit,
+    pinged_ms: u64,
+    /// When somebody followed last.
+    followed_ms: u64,
+    /// What the commands lack, and the most that a snapshot has lacked.
+    losses: Losses,
+    snapshot_omitted_max: u64,
+}
+
+struct Block {
+    begin: u64,
+    bytes: Vec<u8>,
+    /// The log index up to which everything is there at its end.
+    index: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// A checkpoint is being written for it, or sent to it.
+    Waits,
+    /// It has the checkpoint, and reads it.
+    Loads,
+    Online,
+    /// It was too slow, or silent, or what it follows is no more.
+    Cut,
+}
+
+struct ReplicaState {
+    number: u64,
+    asked: Asked,
+    stage: Stage,
+    /// Offset of what it was sent: all behind that is kept. While it waits for its checkpoint: of the end when it came.
+    sent: u64,
+    /// Its checkpoint is there, and `sent` where that ends.
+    has_begun: bool,
+    acknowledged: u64,
+    heard_ms: u64,
+    over_soft_since_ms: Option<u64>,
+    omitted: u64,
+}
+
+impl Block {
+    fn end(&self) -> u64 {
+        self.begin + self.bytes.len() as u64
+    }
+}
+
+impl State {
+    fn begin(&self) -> u64 {
+        self.blocks.front().map_or(self.end, |block| block.begin)
+    }
+
+    fn find(&mut self, number: u64) -> Option<&mut ReplicaState> {
+        let mut followers = self.followers.iter_mut();
+        followers.find(|one| one.number == number && one.stage != Stage::Cut)
+    }
+
+    fn append(&mut self, bytes: Vec<u8>, index: u64) {
+        let begin = self.end;
+        self.end += bytes.len() as u64;
+        match self.blocks.back_mut() {
+            Some(last) if last.bytes.len().max(bytes.len()) < STREAM_BLOCK_BYTES => {
+                last.bytes.extend_from_slice(&bytes);
+                last.index = index;
+            }
+            // What is large is not copied.
+            _ => self.blocks.push_back(Block {
+                begin,
+                bytes,
+                index,
+            }),
+        }
+        let (end, limit) = (self.end, self.limit);
+        for one in &mut self.followers {
+            let waits = end - one.needed_from(&self.marks, end);
+            if one.stage != Stage::Cut && limit.is_passed(waits as usize) {
+                one.cut("more waits for it than client-output-buffer-limit allows");
+            }
+        }
+        self.forget();
+    }
+
+    /// Forgets what nobody is to be sent any more.
+    fn forget(&mut self) {
+        let there = self.followers.iter().filter(|one| one.stage != Stage::Cut);
+        let backlog = self.end.saturating_sub(self.backlog.bytes);
+        let needed = there.map(|one| one.needed_from(&self.marks, self.end));
+        let kept = needed.chain([backlog]).min().unwrap_or(self.end);
+        let gone = self.blocks.partition_point(|block| block.end() <= kept);
+        let gone = self.blocks.drain(..gone);
+        let large = gone.filter(|block| block.bytes.len() >= LARGE_BYTES);
+        let large: Vec<Block> = large.collect();
+        if !large.is_empty() {
+            rt::discard(large);
+        }
+    }
+
+    /// The log index up to which everything is there at an offset, at least. `None`: behind it there is nothing, where
+    /// the last write is at `written_index`.
+    fn index_at(&self, offset: u64, written_index: u64) -> Option<u64> {
+        if offset >= self.commands_end {
+            return (self.index < written_index).then_some(self.index);
+        }
+        let behind = self.blocks.partition_point(|block| block.end() <= offset);
+        let last = behind.checked_sub(1).and_then(|at| self.blocks.get(at));
+        Some(last.map_or(0, |block| block.index))
+    }
+}
+
+impl ReplicaState {
+    /// Offset from which on it is still to be sent what there is. It takes the first checkpoint that begins behind its
+    /// coming.
+    fn needed_from(&self, marks: &VecDeque<(u64, u64)>, end: u64) -> u64 {
+        if self.has_begun {
+            return self.sent;
+        }
+        let mark = marks.iter().find(|(_, offset)| *offset >= self.sent);
+        mark.map_or(end, |(_, offset)| *offset)
+    }
+
+    fn cut(&mut self, why: &str) {
+        let (address, port) = (&self.asked.address, self.asked.port);
+        tracing::warn!("the replica {address}:{port} is cut off: {why}");
+        self.stage = Stage::Cut;
+    }
+
+    /// Looks at what has lasted too long.
+    fn look(&mut self, waits: u64, limit: OutputLimit, now_ms: u64) {
+        if limit.soft_bytes == 0 || waits <= limit.soft_bytes {
+            self.over_soft_since_ms = None;
+        } else {
+            let since_ms = *self.over_soft_since_ms.get_or_insert(now_ms);
+            if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
+                return self.cut("it has been too slow for client-output-buffer-limit for long");
+            }
+        }
+        let silent_ms = now_ms.saturating_sub(self.heard_ms);
+        // What it reads of its checkpoint is a word as well, and it gives signs of life while it loads that.
+        if self.has_begun && silent_ms > REPLICA_SILENCE_MS {
+            self.cut("it says nothing, and reads nothing");
+        }
+    }
+}
+
+impl Shared {
+    /// Each change leaves the state whole: a poisoned lock does no harm.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stream {
+    /// Whether anybody follows, or did not long ago.
+    pub fn is_on(&self) -> bool {
+        !self.0.lock().id.is_empty()
+    }
+
+    /// What was there counts no more, and who follows is cut off.
+    pub fn begin_anew(&self) {
+        let mut state = self.0.lock();
+        let state = &mut *state;
+        state.id = format!("{:040x}", rand::random::<u128>());
+        state.blocks.clear();
+        state.marks.clear();
+        state.followed_ms = clock::now_ms();
+        for one in &mut state.followers {
+            one.cut("the state of this node was replaced");
+        }
+        self.0.marked.notify_all();
+    }
+
+    /// See [`Replicas::attach`](super::Replicas::attach).
+    pub fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
+        let mut state = self.0.lock();
+        let wanted = asked.onward.as_ref();
+        let wanted = wanted.filter(|(id, _)| *id == state.id);
+        let wanted = wanted.and_then(|(_, next)| next.checked_sub(1));
+        let there = state.begin()..=state.end;
+        let onward = wanted.filter(|offset| there.contains(offset));
+        let number = state.next_number;
+        state.next_number += 1;
+        let sent = onward.unwrap_or(state.end);
+        let omitted = onward.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
+        state.followers.push(ReplicaState {
+            number,
+            asked,
+            stage: match onward {
+                Some(_) => Stage::Online,
+                None => Stage::Waits,
+            },
+            sent,
+            has_begun: onward.is_some(),
+            acknowledged: sent,
+            heard_ms: now_ms,
+            over_soft_since_ms: None,
+            omitted,
+        });
+        let handle = Handle {
+            shared: self.0.clone(),
+            number,
+        };
+        (Replica(handle.into()), onward.is_some())
+    }
+
+    pub fn append(&self, piece: Piece) {
+        let mut state = self.0.lock();
+        state.index = piece.index;
+        if !piece.bytes.is_empty() {
+            state.append(piece.bytes, piece.index);
+            state.commands_end = state.end;
+        }
+        if piece.is_mark {
+            let end = state.end;
+            state.marks.push_back((piece.index, end));
+            if state.marks.len() > MARKS {
+                state.marks.pop_front();
+            }
+            self.0.marked.notify_all();
+        }
+    }
+
+    /// Records that the next piece lacks something of a key.
+    pub fn lose(&self, loss: Loss, key: &[u8]) {
+        let mut state = self.0.lock();
+        state.losses.add("a replica", loss, key);
+        state.followers.iter_mut().for_each(|one| one.omitted += 1);
+    }
+
+    /// The connections that have something to send.
+    pub fn waiting(&self) -> Vec<Waiting> {
+        let state = self.0.lock();
+        let waiting = state.followers.iter();
+        let waiting = waiting.filter(|one| one.stage == Stage::Online && one.sent < state.end);
+        waiting.map(|one| one.asked.connection).collect()
+    }
+
+    /// See [`Replicas::tick`](super::Replicas::tick). Answers whether something was appended.
+    pub fn tick(&self, backlog: Backlog, mut limit: OutputLimit, now_ms: u64) -> bool {
+        let mut state = self.0.lock();
+        let state = &mut *state;
+        if limit.hard_bytes > 0 {
+            // Who is let go on where it was may be as far behind, as in Redis.
+            limit.hard_bytes = limit.hard_bytes.max(backlog.bytes);
+        }
+        (state.backlog, state.limit) = (backlog, limit);
+        if state.id.is_empty() {
+            return false;
+        }
+        for one in &mut state.followers {
+            if one.stage != Stage::Cut {
+                let waits = state.end - one.needed_from(&state.marks, state.end);
+                one.look(waits, limit, now_ms);
+            }
+        }
+        if !state.followers.is_empty() {
+            state.followed_ms = now_ms;
+        } else if let Some(ttl_ms) = backlog.ttl_ms
+            && now_ms.saturating_sub(state.followed_ms) > ttl_ms
+        {
+            state.id.clear();
+            state.blocks.clear();
+            return false;
+        }
+        let pings =
+            now_ms.abs_diff(state.pinged_ms) > REPLICA_PING_MS && !state.followers.is_empty();
+        if pings {
+            state.pinged_ms = now_ms;
+            let mut ping = Vec::new();
+            put(&[b"PING"], &mut ping);
+            state.append(ping, state.index);
+        }
+        state.forget();
+        pings
+    }
+
+    /// `written_index`: where in the log the last write is.
+    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+        let state = self.0.lock();
+        let there = state.followers.iter().filter(|one| one.stage != Stage::Cut);
+        let views = there.map(|one| ReplicaView {
+            address: one.asked.address.clone(),
+            port: one.asked.port,
+            state: match one.stage {
+                Stage::Waits => "wait_bgsave",
+                Stage::Loads => "send_bulk",
+                _ => "online",
+            },
+            index: match one.stage {
+                Stage::Online => state.index_at(one.acknowledged, written_index),
+                _ => Some(0),
+            },
+            silent_ms: now_ms.saturating_sub(one.heard_ms),
+            omitted: one.omitted,
+        });
+        views.collect()
+    }
+}
+
+/// One that follows. It is forgotten once nobody has this any more.
+#[derive(Clone)]
+pub struct Replica(Arc<Handle>);
+
+struct Handle {
+    shared: Arc<Shared>,
+    number: u64,
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Replica({})", self.0.number)
+    }
+}
+
+impl Replica {
+    /// The stream's id, for one that goes on.
+    pub fn stream_id(&self) -> String {
+        self.0.shared.lock().id.clone()
+    }
+
+    /// It is about to be sent the checkpoint of this log index. Answers the stream's id, and the offset from which on
+    /// it is to be sent what follows. Blocks until every shard has told what came before. `None`: it cannot go on from
+    /// there.
+    pub fn begin_at(&self, index: u64) -> Option<(String, u64)> {
+        let shared = &self.0.shared;
+        let is_missing = |state: &mut State| {
+            let is_there = state.find(self.0.number).is_some();
+            is_there && !state.marks.iter().any(|mark| mark.0 == index)
+        };
+        let waited = shared
+            .marked
+            .wait_timeout_while(shared.lock(), MARK_PATIENCE, is_missing);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let offset = state.marks.iter().find(|mark| mark.0 == index)?.1;
+        if offset < state.begin() {
+            return None;
+        }
+        let id = state.id.clone();
+        let follower = state.find(self.0.number)?;
+        (follower.sent, follower.acknowledged) = (offset, offset);
+        (follower.has_begun, follower.heard_ms) = (true, clock::now_ms());
+        Some((id, offset))
+    }
+
+    /// All of the checkpoint is on its way, with so many omissions.
+    pub fn loads(&self, omitted: u64) {
+        let mut state = self.0.shared.lock();
+        state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
+        if let Some(follower) = state.find(self.0.number) {
+            follower.stage = Stage::Loads;
+            follower.omitted += omitted;
+        }
+    }
+
+    /// Whether it has what comes before the stream.
+    pub fn has_checkpoint(&self) -> bool {
+        let mut state = self.0.shared.lock();
+        let follower = state.find(self.0.number);
+        follower.is_some_and(|one| one.stage != Stage::Waits)
+    }
+
+    pub fn is_cut_off(&self) -> bool {
+        self.0.shared.lock().find(self.0.number).is_none()
+    }
+
+    /// Appends what is to be sent next, some at a time.
+    pub fn take(&self, out: &mut Vec<u8>) {
+        let mut state = self.0.shared.lock();
+        let state = &mut *state;
+        let followers = state.followers.iter_mut();
+        let mut followers = followers.filter(|one| one.stage == Stage::Online);
+        let Some(follower) = followers.find(|one| one.number == self.0.number) else {
+            return;
+        };
+        let first = state
+            .blocks
+            .partition_point(|block| block.end() <= follower.sent);
+        for block in state.blocks.range(first..) {
+            let room = STREAM_TAKE_BYTES.saturating_sub(out.len());
+            let rest = &block.bytes[(follower.sent - block.begin) as usize..];
+            let taken = &rest[..rest.len().min(room)];
+            out.extend_from_slice(taken);
+            follower.sent += taken.len() as u64;
+            if taken.len() < rest.len() {
+                return;
+            }
+        }
+    }
+
+    /// It lives: it has read something, or gives a sign while it loads its checkpoint.
+    pub fn lives(&self, now_ms: u64) {
+        if let Some(follower) = self.0.shared.lock().find(self.0.number) {
+            follower.heard_ms = now_ms;
+        }
+    }
+
+    /// It says how far it is. With the first word it says that it has read its checkpoint.
+    pub fn acknowledge(&self, offset: u64, now_ms: u64) {
+        if let Some(follower) = self.0.shared.lock().find(self.0.number) {
+            follower.acknowledged = offset.min(follower.sent);
+            follower.heard_ms = now_ms;
+            if follower.stage == Stage::Loads {
+                follower.stage = Stage::Online;
+            }
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let mut state = self.shared.lock();
+        state.followers.retain(|one| one.number != self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,399 @@
+//! One core's part in pub/sub: its listeners, and what is published on it or comes to it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::command::{Fanout, SPUBLISH, Spec};
+use crate::glob::Refused;
+use crate::limits::{FORGOTTEN_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
+use crate::resp::Args;
+use crate::slot::slot_of;
+
+use super::audience::{Audience, Listened, Query};
+use super::awaited::{Asker, Awaited, PeersBatch};
+use super::gap::Gap;
+use super::listeners::{Kind, Listeners};
+use super::progress::{Age, Progress};
+use super::published::{Heard, Published, each_command};
+use super::pushes::Pushes;
+use super::subscriber_filter::SubscriberFilter;
+
+/// How far a message goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    Cluster,
+    /// To the listeners of this node.
+    Node,
+}
+
+/// One core's part.
+pub struct PubSub {
+    core: usize,
+    listeners: Listeners,
+    /// For connections of this core; written once a turn.
+    pub pushes: Pushes,
+    /// For each other core.
+    cores: Vec<Published>,
+    /// For the other nodes.
+    relay: Published,
+    /// For the witnesses among them: what scripts of this node's clients have published.
+    witnesses: Published,
+    awaited: Awaited,
+    /// Bytes that other cores have not answered for, and those that other nodes have not taken.
+    under_way_bytes: usize,
+    peer_bytes: usize,
+    /// There are other nodes.
+    has_peers: bool,
+    pub progress: Progress,
+    /// Of the entry that the shard applies.
+    age: Age,
+    index: u64,
+    /// Log index of the last script that has published in this turn; 0 for none.
+    script_index: u64,
+    /// What was dropped in this turn that subscribers of other cores may miss.
+    gap: Option<Gap>,
+    /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
+    pub to_disconnect: Vec<u64>,
+    /// Messages that were dropped and are not in the metrics yet.
+    pub dropped: u64,
+}
+
+impl PubSub {
+    /// Nobody on `core` listens.
+    pub fn new(core: usize, cores: usize, filter: SubscriberFilter, progress: Progress) -> PubSub {
+        PubSub {
+            core,
+            listeners: Listeners::new(core, filter),
+            pushes: Pushes::default(),
+            cores: (0..cores).map(|_| Published::default()).collect(),
+            relay: Published::default(),
+            witnesses: Published::default(),
+            awaited: Awaited::default(),
+            under_way_bytes: 0,
+            peer_bytes: 0,
+            has_peers: false,
+            progress,
+            age: Age::Live,
+            index: 0,
+            script_index: 0,
+            gap: None,
+            to_disconnect: Vec::new(),
+            dropped: 0,
+        }
+    }
+
+    /// Whether there are other nodes to publish to.
+    pub fn set_peers(&mut self, has_peers: bool) {
+        self.has_peers = has_peers;
+    }
+
+    /// Whether connections may publish: what is on its way is within its bound.
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        self.has_room_on_node() && self.peer_bytes < PUBLISHED_BYTES_MAX
+    }
+
+    /// The same for messages that stay on this node. None may overtake a gap.
+    #[inline]
+    fn has_room_on_node(&self) -> bool {
+        self.under_way_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
+    }
+
+    /// What cores know of each other's subscribers.
+    pub fn filter(&self) -> &SubscriberFilter {
+        self.listeners.filter()
+    }
+
+    /// What is published from now on comes from the entry with this index and time stamp, or from none.
+    #[inline]
+    pub fn applies(&mut self, entry: Option<(u64, u64)>) {
+        (self.age, self.index) = match entry {
+            Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
+            None => (Age::Live, 0),
+        };
+    }
+
+    /// Whether a subscriber may have missed messages if the entries up to `index` are never applied here.
+    pub fn is_gap_up_to(&self, index: u64) -> bool {
+        self.progress.age(index, u64::MAX) != Age::Replayed
+    }
+
+    /// Connection `id` listens from now on.
+    ///
+    /// # Errors
+    /// A pattern that cannot be compared.
+    pub fn listen(&mut self, id: u64, kind: Kind, name: &[u8]) -> Result<bool, Refused> {
+        self.listeners.listen(id, kind, name)
+    }
+
+    /// Connection `id` does not listen any more. Answers whether it did.
+    pub fn leave(&mut self, id: u64, kind: Kind, name: &[u8]) -> bool {
+        self.listeners.leave(id, kind, name)
+    }
+
+    /// What connection `id` listens to.
+    pub fn names(&self, id: u64, kind: Kind) -> Vec<Arc<[u8]>> {
+        self.listeners.names(id, kind)
+    }
+
+    /// Connection `id` is gone, or listens to nothing any more.
+    pub fn forget(&mut self, id: u64) {
+        self.listeners.forget(id);
+    }
+
+    /// A connection that stays listens to nothing from here on.
+    pub fn leave_all(&mut self, id: u64) {
+        self.listeners.forget(id);
+        self.listeners.clear_up(usize::MAX);
+    }
+
+    /// Takes out what gone connections listened to, a part each turn. Answers whether there is more.
+    pub fn clear_up(&mut self) -> bool {
+        self.listeners.clear_up(FORGOTTEN_PER_TURN_MAX)
+    }
+
+    /// Whether the next turn has something to write, or to take out.
+    pub fn has_work(&self) -> bool {
+        !self.pushes.is_empty() || !self.to_disconnect.is_empty() || self.listeners.has_gone()
+    }
+
+    /// Names that are listened to on this core.
+    pub fn audience(&self, query: &Query) -> Audience {
+        self.listeners.audience(query)
+    }
+
+    /// How much is listened to on this core.
+    pub fn listened(&self) -> Listened {
+        self.listeners.listened()
+    }
+
+    /// Publishes a `PUBLISH` or `SPUBLISH`. Answers how many hear it where that is known at once; else
+    /// `asker` makes who is told, where somebody is to be, and [`PubSub::heard`] says it.
+    #[inline]
+    pub fn publish(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        reach: Reach,
+        asker: Option<impl FnOnce() -> Asker>,
+    ) -> Option<u64> {
+        let number = match asker {
+            Some(_) => self.awaited.next(),
+            None => 0,
+        };
+        let parts = (spec.id == SPUBLISH, args.get(1), args.get(2));
+        let (heard, missing) = self.spread(parts, reach, |published| {
+            published.add(number, spec, args);
+        });
+        match asker {
+            Some(asker) if missing > 0 => {
+                self.awaited.begin(asker(), heard, missing);
+                None
+            }
+            _ => Some(heard),
+        }
+    }
+
+    /// Publishes something of the node's own, to this node's listeners.
+    pub fn tell(&mut self, channel: &[u8], message: &[u8]) {
+        self.spread_or_drop((false, channel, message), |published| {
+            published.add_own(channel, message);
+        });
+    }
+
+    /// Publishes the `PUBLISH` or `SPUBLISH` of a script, or of a server that is followed.
+    pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
+        let add = |published: &mut Published| published.add(0, spec, args);
+        self.spread_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
+        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.index {
+            self.script_index = self.index;
+            self.progress.note_published(self.index);
+        }
+        let is_for_peers = fanout != Fanout::Replica { is_origin: false };
+        if !self.has_peers || !is_for_peers {
+            return;
+        }
+        let published = match fanout {
+            Fanout::Cluster => &mut self.relay,
+            Fanout::Replica { .. } => &mut self.witnesses,
+        };
+        // Beyond the bound only the channel travels, so that the other nodes learn of the gap.
+        match self.peer_bytes < 2 * PUBLISHED_BYTES_MAX {
+            true => self.peer_bytes += added_bytes(published, add),
+            false => {
+                published.add_dropped(spec.id == SPUBLISH, args.get(1));
+                self.dropped += 1;
+            }
+        }
+    }
+
+    /// As [`PubSub::spread`] on this node, for a publisher that cannot wait for room.
+    fn spread_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
+        match self.age {
+            Age::Replayed => {}
+            Age::Live if self.has_room_on_node() => drop(self.spread(parts, Reach::Node, add)),
+            Age::Live | Age::Uncertain => self.drop_message(parts.0, parts.1),
+        }
+    }
+
+    #[cold]
+    fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
+        let mut missing = Vec::new();
+        self.listeners
+            .each(is_shard, channel, |_, ids| missing.extend(ids));
+        let (filter, slot) = (self.listeners.filter(), slot_of(channel));
+        let is_heard = |core| core != self.core && filter.hears(core, slot, is_shard);
+        let is_heard_elsewhere = (0..self.cores.len()).any(is_heard);
+        if is_heard_elsewhere {
+            let now = Instant::now();
+            let gap = self.gap.get_or_insert_with(|| Gap::new(now));
+            gap.add(is_shard, channel, now);
+        }
+        self.dropped += u64::from(is_heard_elsewhere || !missing.is_empty());
+        self.disconnect(missing);
+    }
+
+    /// Has this core's subscribers disconnected that have missed a message of `gap`.
+    pub fn close_gap(&mut self, gap: &Gap) {
+        self.disconnect(self.listeners.affected_by(gap));
+    }
+
+    fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
+        for id in ids {
+            if self.listeners.is_listening(id) {
+                self.listeners.forget(id);
+                self.to_disconnect.push(id);
+            }
+        }
+        if !self.to_disconnect.is_empty() {
+            self.listeners.clear_up(usize::MAX);
+        }
+    }
+
+    /// What was dropped in this turn, for the other cores.
+    pub fn take_gap(&mut self) -> Option<Gap> {
+        self.gap.take()
+    }
+
+    /// This turn's messages have reached the other cores' queues.
+    #[inline]
+    pub fn flushed(&mut self) {
+        if self.script_index != 0 {
+            self.progress
+                .note_delivered(std::mem::take(&mut self.script_index));
+        }
+    }
+
+    /// Takes a message, to a shard channel or another one, to who may listen to it: to connections of this
+    /// core at once, elsewhere by `add`. Answers how many hear it here, and how many others were told.
+    #[inline]
+    fn spread(
+        &mut self,
+        (is_shard, channel, message): (bool, &[u8], &[u8]),
+        reach: Reach,
+        add: impl Fn(&mut Published),
+    ) -> (u64, usize) {
+        let heard = self.write(is_shard, channel, message);
+        let mut others = 0;
+        if self.cores.len() > 1 {
+            let slot = slot_of(channel);
+            for core in 0..self.cores.len() {
+                if core != self.core && self.listeners.filter().hears(core, slot, is_shard) {
+                    self.under_way_bytes += added_bytes(&mut self.cores[core], &add);
+                    others += 1;
+                }
+            }
+        }
+        if self.has_peers && reach == Reach::Cluster {
+            self.peer_bytes += added_bytes(&mut self.relay, &add);
+            others += 1;
+        }
+        (heard, others)
+    }
+
+    /// Notes a message for this core's listeners. Answers how many there are.
+    #[inline]
+    fn write(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
+        let (pushes, mut heard) = (&mut self.pushes, 0);
+        self.listeners.each(is_shard, channel, |pattern, ids| {
+            heard += ids.len() as u64;
+            let ids = ids.iter().copied();
+            match pattern {
+                Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
+                None if is_shard => pushes.add(&[b"smessage", channel, message], ids),
+                None => pushes.add(&[b"message", channel, message], ids),
+            }
+        });
+        heard
+    }
+
+    /// Takes what another core of this node published. Answers how many here hear it.
+    pub fn take(&mut self, published: &Published) -> Heard {
+        let mut heard = Heard {
+            bytes: published.commands.len(),
+            ..Heard::default()
+        };
+        let mut numbers = published.numbers.iter();
+        each_command(&published.commands, |spec, args| {
+            let count = self.write(spec.id == SPUBLISH, args.get(1), args.get(2));
+            if let Some(number @ 1..) = numbers.next() {
+                heard.counts.push((*number, count));
+            }
+        });
+        heard
+    }
+
+    /// Takes what another node published, for all cores.
+    pub fn take_peers(&mut self, commands: &[u8], batch: &Rc<PeersBatch>) {
+        let mut place = 0;
+        each_command(commands, |spec, args| {
+            let asker = || Asker::Peer {
+                batch: batch.clone(),
+                place,
+            };
+            if let Some(heard) = self.publish(spec, args, Reach::Node, Some(asker)) {
+                batch.heard(place, heard);
+            }
+            place += 1;
+        });
+    }
+
+    /// Another core, or the other nodes, have counted. Calls `known` with each asker that can be told.
+    pub fn heard(&mut self, heard: &Heard, mut known: impl FnMut(Asker, u64)) {
+        self.under_way_bytes = self.under_way_bytes.saturating_sub(heard.bytes);
+        self.peer_bytes = self.peer_bytes.saturating_sub(heard.peer_bytes);
+        for (number, count) in &heard.counts {
+            if let Some((asker, count)) = self.awaited.heard(*number, *count) {
+                known(asker, count);
+            }
+        }
+    }
+
+    /// What this turn published for core `core`.
+    pub fn take_for_core(&mut self, core: usize) -> Option<Published> {
+        take(&mut self.cores[core])
+    }
+
+    /// What this turn published for the other nodes, in this order.
+    #[inline]
+    pub fn take_for_peers(&mut self) -> [Option<Published>; 2] {
+        let witnesses = take(&mut self.witnesses).map(|published| Published {
+            is_for_witnesses: true,
+            ..published
+        });
+        [witnesses, take(&mut self.relay)]
+    }
+}
+
+#[inline]
+fn added_bytes(published: &mut Published, add: impl Fn(&mut Published)) -> usize {
+    let before = published.commands.len();
+    add(published);
+    published.commands.len() - before
+}
+
+#[inline]
+fn take(published: &mut Published) -> Option<Published> {
+    (!published.is_empty()).then(|| std::mem::take(published))
+}

@@ -1,0 +1,369 @@
+//! Keyspace notifications: what changes of keys are called in Redis, and who hears of them.
+//!
+//! Each node tells its own listeners when it applies a change. What the events of the outlet mean stands in
+//! `keyspace/change_sink.rs`; here is what Redis calls them, command by command, where that is not the
+//! command's name.
+//!
+//! The change feed (`changes/`) has the same names.
+//!
+//! Where nothing is asked for, or nobody could hear it, this costs the test of a flag.
+
+use std::collections::HashSet;
+
+use crate::command::{Group, Spec, keeps_ttl};
+use crate::config::{EventClass, KeyspaceEvents};
+use crate::keyspace::{Change, Event, Events};
+use crate::resp::Args;
+use crate::value::Text;
+
+use super::PubSub;
+
+/// What is wanted of the outlet in any case: what is counted.
+const COUNTED: Events = Events::of(&[Event::Expired, Event::Evicted]);
+
+const TOLD: Events = Events::of(&[
+    Event::Created,
+    Event::Written,
+    Event::ExpirySet,
+    Event::ExpiryTaken,
+    Event::Besides(""),
+    Event::Removed,
+    Event::Expired,
+    Event::Evicted,
+]);
+
+const TOLD_AND_MISSED: Events = TOLD.with(Event::Missed);
+
+/// What Redis calls a command's own event, where that is not the command's name.
+const NAMES: &[(&str, &str)] = &[
+    ("bitfield", "setbit"),
+    ("bitop", "set"),
+    ("blpop", "lpop"),
+    ("brpop", "rpop"),
+    ("bzpopmax", "zpopmax"),
+    ("bzpopmin", "zpopmin"),
+    ("copy", "copy_to"),
+    ("decr", "incrby"),
+    ("decrby", "incrby"),
+    ("geoadd", "zadd"),
+    ("georadius", "georadiusstore"),
+    ("georadiusbymember", "georadiusstore"),
+    ("getset", "set"),
+    ("hgetdel", "hdel"),
+    ("hmset", "hset"),
+    ("hsetex", "hset"),
+    ("hsetnx", "hset"),
+    ("incr", "incrby"),
+    ("lpushx", "lpush"),
+    ("mset", "set"),
+    ("msetex", "set"),
+    ("msetnx", "set"),
+    ("pfmerge", "pfadd"),
+    ("psetex", "set"),
+    ("rpushx", "rpush"),
+    ("setex", "set"),
+    ("setnx", "set"),
+    ("smove", "sadd"),
+    ("sort", "sortstore"),
+    ("xgroup|create", "xgroup-create"),
+    ("xgroup|createconsumer", "xgroup-createconsumer"),
+    ("xgroup|delconsumer", "xgroup-delconsumer"),
+    ("xgroup|destroy", "xgroup-destroy"),
+    ("xgroup|setid", "xgroup-setid"),
+    ("zincrby", "zincr"),
+];
+
+/// Commands of which a new expiry is an event of its own; the others take one over.
+const EXPIRING: &[&str] = &[
+    "expire",
+    "expireat",
+    "getex",
+    "increx",
+    "msetex",
+    "pexpire",
+    "pexpireat",
+    "psetex",
+    "set",
+    "setex",
+];
+
+/// Commands that remove a key in one step where they leave nothing of it: of which their own event tells
+/// first.
+const EMPTYING: &[&str] = &[
+    "lrem",
+    "ltrim",
+    "zremrangebylex",
+    "zremrangebyrank",
+    "zremrangebyscore",
+];
+
+/// Commands whose change of a key is no event by itself: a group of consumers takes entries of a stream, or claims
+/// them, a HyperLogLog gets another form, or fields of a hash another time. What is one is told besides.
+const SILENT: &[&str] = &[
+    "__expire",
+    "hexpire",
+    "hexpireat",
+    "hgetex",
+    "hpersist",
+    "hpexpire",
+    "hpexpireat",
+    "pfdebug",
+    "xack",
+    "xackdel",
+    "xautoclaim",
+    "xcfgset",
+    "xclaim",
+    "xdelex",
+    "xidmprecord",
+    "xnack",
+    "xreadgroup",
+];
+
+/// What this node tells its listeners.
+#[derive(Debug, Default)]
+pub struct Notifications {
+    classes: KeyspaceEvents,
+    asked: Events,
+    is_on: bool,
+}
+
+impl Notifications {
+    /// Tells of these classes.
+    pub fn new(classes: KeyspaceEvents) -> Notifications {
+        let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
+        let asked = match (is_on, classes.has(EventClass::Miss)) {
+            (false, _) => COUNTED,
+            (true, false) => TOLD,
+            (true, true) => TOLD_AND_MISSED,
+        };
+        Notifications {
+            classes,
+            asked,
+            is_on,
+        }
+    }
+
+    /// The events that are to be noted.
+    #[inline]
+    pub fn asked(&self) -> Events {
+        self.asked
+    }
+
+    /// Whether reads that find no key are told of.
+    #[inline]
+    pub fn asks_for_misses(&self) -> bool {
+        self.asked.has(Event::Missed)
+    }
+
+    /// Tells this node's listeners what a command changed.
+    pub fn tell(&self, spec: &Spec, args: Args<'_>, changes: &[Change], pubsub: &mut PubSub) {
+        if self.is_on {
+            for (class, name, db, key) in named(spec, args, changes) {
+                self.tell_one(class, name, db, &key.as_bytes(), pubsub);
+            }
+        }
+    }
+
+    /// Tells of keys that a read did not find.
+    pub fn tell_missed(&self, db: u8, keys: &[Text], pubsub: &mut PubSub) {
+        for key in keys {
+            self.tell_one(EventClass::Miss, "keymiss", db, &key.as_bytes(), pubsub);
+        }
+    }
+
+    fn tell_one(&self, class: EventClass, name: &str, db: u8, key: &[u8], pubsub: &mut PubSub) {
+        if !self.classes.has(class) {
+            return;
+        }
+        if self.classes.has(EventClass::Keyspace) {
+            let mut channel = format!("__keyspace@{db}__:").into_bytes();
+            channel.extend_from_slice(key);
+            pubsub.tell(&channel, name.as_bytes());
+        }
+        if self.classes.has(EventClass::Keyevent) {
+            let channel = format!("__keyevent@{db}__:{name}");
+            pubsub.tell(channel.as_bytes(), key);
+        }
+    }
+}
+
+/// An event as Redis has it: its class, its name, the database, the key.
+type Named<'c> = (EventClass, &'static str, u8, &'c Text);
+
+/// Calls `each` with what the change feed tells of what a command changed: the event's name, the database, and the
+/// key, `None` for all of them. Events that tell no change are left out; a change of which Redis tells nothing has
+/// the name of its command.
+pub fn each_change(
+    spec: &Spec,
+    args: Args<'_>,
+    changes: &[Change],
+    mut each: impl FnMut(&str, u8, Option<&[u8]>),
+) {
+    let events = named(spec, args, changes);
+    let told = |event: &&Named<'_>| !matches!(event.0, EventClass::New | EventClass::Miss);
+    for (_, name, db, key) in events.iter().filter(told) {
+        each(name, *db, Some(&key.as_bytes()));
+    }
+    // Of all other commands, each change has an event.
+    let is_silent = SILENT.contains(&spec.name);
+    let silent = events.iter().filter(|_| is_silent);
+    let told: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
+    for change in changes {
+        match change.event {
+            Event::Flushed => each("flushdb", change.db, None),
+            Event::Swapped => each("swapdb", change.db, None),
+            Event::Missed => {}
+            _ if !is_silent || told.contains(&(change.db, change.key.as_bytes())) => {}
+            _ => {
+                each(spec.name, change.db, Some(&change.key.as_bytes()));
+            }
+        }
+    }
+}
+
+/// What a command changed, in Redis' events.
+fn named<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c>> {
+    match spec.name {
+        "move" => return of_moved_key(changes, "move_from", "move_to"),
+        "rename" | "renamenx" => return of_moved_key(changes, "rename_from", "rename_to"),
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+            return of_moved_element(spec, args, changes);
+        }
+        _ => {}
+    }
+    let mut events: Vec<Named<'c>> = Vec::new();
+    let (class, name) = (class_of(spec), name_of(spec, args));
+    let sets_expiry = EXPIRING.contains(&spec.name) && !keeps_ttl(spec, args);
+    for change in changes {
+        let is_told = events
+            .last()
+            .is_some_and(|last| (last.1, last.3) == (name, &change.key));
+        let mut add = |class, name| events.push((class, name, change.db, &change.key));
+        match change.event {
+            Event::Written if SILENT.contains(&spec.name) => {}
+            Event::Besides("hexpired") => add(EventClass::Hash, "hexpired"),
+            Event::Besides(name) => add(class, name),
+            Event::Created | Event::Written => {
+                // These two put another key in the place of one that is there.
+                let is_new = matches!(spec.name, "copy" | "restore");
+                if is_new || change.event == Event::Created {
+                    add(EventClass::New, "new");
+                }
+                let is_taken = spec.name == "smove" && is_at(change, args, 1);
+                add(class, if is_taken { "srem" } else { name });
+            }
+            Event::ExpirySet if !sets_expiry => {}
+            // Redis reports the expiry of each key before its value here.
+            Event::ExpirySet if spec.name == "msetex" => {
+                let expire = (EventClass::Generic, "expire", change.db, &change.key);
+                events.insert(events.len().saturating_sub(1), expire);
+            }
+            Event::ExpirySet => add(EventClass::Generic, "expire"),
+            Event::ExpiryTaken => add(EventClass::Generic, "persist"),
+            Event::Removed => {
+                if EMPTYING.contains(&spec.name) && !is_told {
+                    add(class, name);
+                }
+                add(EventClass::Generic, "del");
+            }
+            _ => events.extend(of_node(change)),
+        }
+    }
+    events
+}
+
+/// Events that are called the same whatever the command is.
+fn of_node(change: &Change) -> Option<Named<'_>> {
+    let (class, name) = match change.event {
+        Event::Expired => (EventClass::Expired, "expired"),
+        Event::Evicted => (EventClass::Evicted, "evicted"),
+        Event::Missed => (EventClass::Miss, "keymiss"),
+        _ => return None,
+    };
+    Some((class, name, change.db, &change.key))
+}
+
+/// Whether it happened to the key at this argument.
+fn is_at(change: &Change, args: Args<'_>, at: usize) -> bool {
+    args.at(at) == Some(&change.key.as_bytes())
+}
+
+fn has(args: Args<'_>, word: &str) -> bool {
+    (2..args.len()).any(|at| args.is(at, word))
+}
+
+/// Of a key that has another name, or another database: it is new there before it is gone here.
+fn of_moved_key<'c>(changes: &'c [Change], from: &'static str, to: &'static str) -> Vec<Named<'c>> {
+    let generic = |name, change: &'c Change| (EventClass::Generic, name, change.db, &change.key);
+    let arrived = changes
+        .iter()
+        .find(|change| matches!(change.event, Event::Created | Event::Written));
+    let left = changes.iter().find(|change| change.event == Event::Removed);
+    let new = arrived.map(|change| (EventClass::New, "new", change.db, &change.key));
+    let others = changes.iter().filter_map(of_node).chain(new);
+    others
+        .chain(left.map(|change| generic(from, change)))
+        .chain(arrived.map(|change| generic(to, change)))
+        .collect()
+}
+
+/// Of an element that goes from one list to another: it arrives before it leaves.
+fn of_moved_element<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c>> {
+    let (pop, push) = match spec.name.ends_with("rpoplpush") {
+        true => ("rpop", "lpush"),
+        false => (
+            if args.is(3, "left") { "lpop" } else { "rpop" },
+            if args.is(4, "left") { "lpush" } else { "rpush" },
+        ),
+    };
+    let mut events: Vec<Named<'c>> = changes.iter().filter_map(of_node).collect();
+    let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
+    for (at, name) in [(2, push), (1, pop)] {
+        let mut filled = changes.iter().filter(is_filled);
+        if let Some(change) = filled.find(|change| is_at(change, args, at)) {
+            if change.event == Event::Created {
+                events.push((EventClass::New, "new", change.db, &change.key));
+            }
+            events.push((EventClass::List, name, change.db, &change.key));
+        }
+    }
+    let removed = changes
+        .iter()
+        .filter(|change| change.event == Event::Removed);
+    events.extend(removed.map(|change| (EventClass::Generic, "del", change.db, &change.key)));
+    events
+}
+
+fn class_of(spec: &Spec) -> EventClass {
+    match spec.group {
+        _ if spec.name == "sort" => EventClass::List,
+        Group::String | Group::Bitmap | Group::HyperLogLog => EventClass::String,
+        Group::List => EventClass::List,
+        Group::Set => EventClass::Set,
+        Group::Hash => EventClass::Hash,
+        Group::SortedSet | Group::Geo => EventClass::SortedSet,
+        Group::Stream => EventClass::Stream,
+        _ => EventClass::Generic,
+    }
+}
+
+fn name_of(spec: &Spec, args: Args<'_>) -> &'static str {
+    let has = |word| has(args, word);
+    match spec.name {
+        "lmpop" | "blmpop" if has("left") => "lpop",
+        "lmpop" | "blmpop" => "rpop",
+        "zmpop" | "bzmpop" if has("min") => "zpopmin",
+        "zmpop" | "bzmpop" => "zpopmax",
+        "increx" if has("byfloat") => "incrbyfloat",
+        "increx" => "incrby",
+        "zadd" if has("incr") => "zincr",
+        name => {
+            let found = NAMES.iter().find(|(command, _)| *command == name);
+            found.map_or(name, |(_, event)| event)
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "notifications_tests.rs"]
+mod tests;

@@ -1,0 +1,131 @@
+//! What cores know of each other's listeners: enough to leave out a core where nobody listens.
+//!
+//! The one thing that cores share here, since it has to hold at the moment when a client is told that it
+//! listens. Channels count by their slot, so a core may be asked in vain.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::slot::SLOTS;
+
+/// Those of all cores.
+#[derive(Clone)]
+pub struct SubscriberFilter(Arc<[CoreFilter]>);
+
+struct CoreFilter {
+    /// A bit for each slot in which somebody listens to a channel.
+    slots: [AtomicU64; SLOTS / 64],
+    /// Somebody listens to a pattern.
+    patterns: AtomicBool,
+    /// Somebody listens to a channel of any slot.
+    channels: AtomicBool,
+}
+
+/// One core's own, which it alone changes.
+pub(super) struct OwnFilter {
+    filter: SubscriberFilter,
+    core: usize,
+    /// Channels that are listened to, by slot.
+    slots: HashMap<u16, u32>,
+}
+
+impl SubscriberFilter {
+    pub fn new(cores: usize) -> SubscriberFilter {
+        let none = || CoreFilter {
+            slots: [const { AtomicU64::new(0) }; SLOTS / 64],
+            patterns: AtomicBool::new(false),
+            channels: AtomicBool::new(false),
+        };
+        SubscriberFilter((0..cores).map(|_| none()).collect())
+    }
+
+    /// Whether somebody on `core` may listen to a channel of this slot; to a shard channel, no pattern
+    /// does.
+    #[inline]
+    pub(super) fn hears(&self, core: usize, slot: u16, is_shard: bool) -> bool {
+        let filter = &self.0[core];
+        let slots = filter.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
+        slots >> (slot % 64) & 1 == 1 || (!is_shard && filter.patterns.load(Ordering::SeqCst))
+    }
+
+    /// The cores that have a subscriber.
+    pub fn subscribed_cores(&self) -> impl Iterator<Item = usize> {
+        let has_any = |filter: &CoreFilter| {
+            filter.channels.load(Ordering::SeqCst) || filter.patterns.load(Ordering::SeqCst)
+        };
+        (0..self.0.len()).filter(move |core| has_any(&self.0[*core]))
+    }
+
+    pub(super) fn own(self, core: usize) -> OwnFilter {
+        OwnFilter {
+            filter: self,
+            core,
+            slots: HashMap::new(),
+        }
+    }
+}
+
+impl OwnFilter {
+    pub fn all(&self) -> &SubscriberFilter {
+        &self.filter
+    }
+
+    /// Somebody here listens to one more channel of this slot.
+    pub fn open(&mut self, slot: u16) {
+        let count = self.slots.entry(slot).or_default();
+        *count += 1;
+        if *count == 1 {
+            let word = &self.filter.0[self.core].slots[usize::from(slot / 64)];
+            word.fetch_or(1 << (slot % 64), Ordering::SeqCst);
+            self.filter.0[self.core]
+                .channels
+                .store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Nobody here listens any more to a channel of this slot.
+    pub fn close(&mut self, slot: u16) {
+        if let Some(count) = self.slots.get_mut(&slot) {
+            *count -= 1;
+            if *count == 0 {
+                self.slots.remove(&slot);
+                let word = &self.filter.0[self.core].slots[usize::from(slot / 64)];
+                word.fetch_and(!(1 << (slot % 64)), Ordering::SeqCst);
+                let any = !self.slots.is_empty();
+                self.filter.0[self.core]
+                    .channels
+                    .store(any, Ordering::SeqCst);
+            }
+        }
+    }
+
+    pub fn hear_patterns(&self, any: bool) {
+        self.filter.0[self.core]
+            .patterns
+            .store(any, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_is_heard_until_its_last_channel_is_left() {
+        let filter = SubscriberFilter::new(2);
+        let mut own = filter.clone().own(1);
+        for slot in [0, 63, 64, 16383] {
+            assert!(!filter.hears(1, slot, false));
+            own.open(slot);
+            own.open(slot);
+            own.close(slot);
+            assert!(filter.hears(1, slot, false) && filter.hears(1, slot, true));
+            assert!(!filter.hears(0, slot, false));
+            own.close(slot);
+            assert!(!filter.hears(1, slot, false));
+        }
+        own.hear_patterns(true);
+        assert!(filter.hears(1, 5, false) && !filter.hears(1, 5, true));
+    }
+}

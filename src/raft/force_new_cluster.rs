@@ -1,0 +1,122 @@
+//! A group that has lost its majority for good goes on from what one member's disk has.
+//!
+//! The survivor becomes the only voter of a new group, under an id that nobody has heard of. One more record
+//! behind its log says so, in a term of its own. Old members go on asking for the old id, and reach nobody
+//! here: what they may still agree on among themselves is another history.
+//!
+//! Not done here: whether it may be done. What a majority had acknowledged without this member is lost.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use bytes::Bytes;
+
+use crate::limits::APPLY_READ_BYTES;
+use crate::log::{Log, Position};
+
+use super::applier::{CheckpointMeta, VoteStore};
+use super::codec;
+use super::group::{Member, write_membership};
+use super::types::{KIND_MEMBERSHIP, KIND_NORMAL, LeaderId, StoredMembership, Vote};
+
+/// What one member's disk has of its group.
+#[derive(Debug, Clone)]
+pub struct Remains {
+    /// The last entry; `None` where there never was one.
+    pub end: Option<Position>,
+    /// The last payload that was proposed, where the log still has it.
+    pub last_payload: Option<Bytes>,
+    membership: StoredMembership,
+}
+
+impl Remains {
+    /// Reads the log from its beginning to its end. The group must not run.
+    ///
+    /// # Errors
+    /// As the disk, or where what it has is none of ours.
+    pub async fn of(log: &dyn Log, checkpoint: Option<&CheckpointMeta>) -> io::Result<Remains> {
+        let kept = checkpoint.map(|meta| codec::decode_kept(&meta.membership));
+        let mut remains = Remains {
+            end: log.last().max(checkpoint.map(|meta| meta.position)),
+            last_payload: None,
+            membership: kept.transpose()?.unwrap_or_default(),
+        };
+        let mut next = log.purged().map_or(0, |purged| purged.index + 1);
+        let behind = log.last().map_or(0, |last| last.index + 1);
+        while next < behind {
+            let records = log.read(next..behind, APPLY_READ_BYTES).await?;
+            let hole = || io::Error::other(format!("the log has a hole at {next}"));
+            next = records.last().ok_or_else(hole)?.position.index + 1;
+            for record in records {
+                match record.kind {
+                    KIND_NORMAL => remains.last_payload = Some(record.payload),
+                    KIND_MEMBERSHIP => {
+                        let at = record.position.into();
+                        let membership = codec::decode_membership(&record.payload)?;
+                        // That of the checkpoint may be newer than a log that ends before it.
+                        let known = *remains.membership.log_id();
+                        if known.is_none_or(|known| known < at) {
+                            remains.membership = StoredMembership::new(Some(at), membership);
+                        }
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(remains)
+    }
+
+    /// Who had a vote.
+    pub fn voters(&self) -> Vec<Member> {
+        let voters = self.membership.voter_ids().map(|id| {
+            let node = self.membership.get_node(&id);
+            node.map_or_else(|| Member::new(id, ""), |node| node.member(id))
+        });
+        voters.collect()
+    }
+
+    /// Whether these are enough to elect a leader.
+    pub fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
+        let configs = self.membership.get_joint_config();
+        let has_most =
+            |config: &BTreeSet<u64>| config.intersection(present).count() > config.len() / 2;
+        !configs.is_empty() && configs.iter().all(has_most)
+    }
+
+    /// Makes `member`, whose id is a new one, the only voter of a group that has all that is here. Cut short,
+    /// it may be made again with another id.
+    ///
+    /// # Errors
+    /// As the disk.
+    pub async fn begin_anew(
+        &self,
+        log: &dyn Log,
+        votes: &dyn VoteStore,
+        member: &Member,
+    ) -> io::Result<()> {
+        if let Some(end) = self.end
+            && log.last() < Some(end)
+        {
+            log.purge(end).await?;
+        }
+        let vote = votes.read().await?;
+        let vote = vote.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
+        let voted = vote.map_or(0, |vote| vote.leader_id.term);
+        let term = 1 + self.end.map_or(0, |end| end.term).max(voted);
+        let position = Position {
+            term,
+            leader: member.id,
+            index: self.end.map_or(0, |end| end.index + 1),
+        };
+        // As a leader leaves its disk that has written one entry.
+        let vote = Vote {
+            leader_id: LeaderId {
+                term,
+                node_id: member.id,
+            },
+            committed: true,
+        };
+        votes.save(codec::encode_vote(&vote)).await?;
+        write_membership(log, position, std::slice::from_ref(member)).await
+    }
+}

@@ -1,0 +1,156 @@
+//! What a member may do, and what it has heard, beside what openraft keeps.
+//!
+//! Promises between nodes (the lease) go by real time, less twice the drift that a clock may have. openraft's
+//! timers go by the core's own clock ([`Moment`](crate::rt::Moment)), which stands still while the core does.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use crate::limits::CLOCK_DRIFT_PERMILLE;
+use crate::raft::peers::{Answered, InSyncVoters};
+use crate::raft::types::{LogId, Vote};
+
+use super::GroupOptions;
+use super::retention::Retention;
+
+/// Shared by a group's handle, its background task and whoever answers its peers.
+pub(super) struct VoteState {
+    /// For how long a follower grants nobody else a vote, by its own clock, and a member that is not
+    /// heard still counts as one that is there.
+    pub lease: Duration,
+    /// For how much of that a leader may count on it, by its clock: where that runs slow and the
+    /// follower's fast, it has lost both drifts.
+    counted_lease: Duration,
+    /// How long a leader that hands over waits for its successor to have everything.
+    pub handover: Duration,
+    /// The term in which this member started.
+    pub term_at_start: u64,
+    /// It never leads.
+    pub is_witness: bool,
+    /// See [`Group::may_vote`](super::Group::may_vote).
+    pub may_vote: Cell<bool>,
+    /// The end of the log that a candidate has to have for this node's vote, beside what openraft
+    /// asks for. Only where `may_vote` is not set.
+    pub vote_floor: Cell<Option<LogId>>,
+    /// No vote is given and none is asked for before: a leader from before this node's restart may
+    /// count on what this node has promised and forgotten.
+    pub quiet_until: Cell<Option<Instant>>,
+    /// When a leader was last obeyed.
+    pub leader_heard: Cell<Option<Instant>>,
+    /// The newest leader that was heard while the core was blocked, and when; see `stall.rs`.
+    pub leader_hint: Cell<Option<(Vote, Instant)>>,
+    /// What is kept of the log.
+    pub retention: Retention,
+    /// Set while this node changes the membership or hands over.
+    changing: Cell<bool>,
+    /// Set while leadership is handed over: nothing is proposed.
+    pub handing_over: Cell<bool>,
+    /// This node is about to stop: it takes the lead from nobody.
+    pub is_leaving: Cell<bool>,
+    /// Another node had better lead, see [`Group::decline_lead`](super::Group::decline_lead).
+    pub declines_lead: Cell<bool>,
+    /// What the others answered to this member as their leader.
+    pub answered: Answered,
+    /// Which of them keep up with it.
+    pub in_sync: InSyncVoters,
+    /// The last term in which this member, as its leader, asked another one to take over. That one
+    /// may be elected whenever it hears of it, whatever quorum has promised to wait.
+    pub gave_up_lease_in: Cell<u64>,
+}
+
+impl VoteState {
+    pub fn new(options: &GroupOptions, quiet: bool, term_at_start: u64) -> Rc<Self> {
+        let lease = options.lease();
+        Rc::new(VoteState {
+            lease,
+            counted_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
+            handover: Duration::from_millis(options.election_ms_min),
+            term_at_start,
+            is_witness: options.is_witness,
+            may_vote: Cell::new(options.may_vote),
+            vote_floor: Cell::new(None),
+            quiet_until: Cell::new(quiet.then(|| Instant::now() + lease)),
+            leader_heard: Cell::new(None),
+            leader_hint: Cell::new(None),
+            retention: Retention::default(),
+            changing: Cell::new(false),
+            handing_over: Cell::new(false),
+            is_leaving: Cell::new(false),
+            declines_lead: Cell::new(false),
+            answered: Answered::default(),
+            in_sync: InSyncVoters::new(Duration::from_millis(options.heartbeat_ms), lease),
+            gave_up_lease_in: Cell::new(0),
+        })
+    }
+
+    /// Whether this node may answer who asks for its vote, and ask for one itself.
+    pub fn votes(&self) -> bool {
+        self.may_vote.get() && !self.is_quiet()
+    }
+
+    /// Whether a candidate whose log ends at `last` may be answered.
+    pub fn votes_for(&self, last: Option<LogId>) -> bool {
+        let floor = self.vote_floor.get();
+        let fits = floor.is_some_and(|floor| last >= Some(floor));
+        (self.may_vote.get() || fits) && !self.is_quiet()
+    }
+
+    fn is_quiet(&self) -> bool {
+        let quiet = self.quiet_until.get();
+        quiet.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Whether who was heard at `heard` seems to be there. No promise goes by it.
+    pub fn is_recent(&self, heard: Option<Instant>) -> bool {
+        heard.is_some_and(|at| at.elapsed() < self.lease)
+    }
+
+    /// Whether who obeyed what was sent at `sent` grants nobody else a vote yet.
+    pub fn is_promised(&self, sent: Option<Instant>) -> bool {
+        sent.is_some_and(|at| at.elapsed() < self.counted_lease)
+    }
+
+    /// Takes the one place of who changes the membership, if it is free.
+    pub fn begin_change(self: &Rc<Self>) -> Option<Changing> {
+        if self.changing.replace(true) {
+            return None;
+        }
+        Some(Changing(self.clone()))
+    }
+
+    pub fn is_changing(&self) -> bool {
+        self.changing.get()
+    }
+}
+
+/// The one place of who changes the membership; dropping it gives it back.
+pub(super) struct Changing(Rc<VoteState>);
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        self.0.changing.set(false);
+        self.0.handing_over.set(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_counts_on_a_promise_for_less_than_it_was_given_for() {
+        let options = GroupOptions {
+            election_ms_max: 100_000,
+            ..GroupOptions::member(1, Vec::new())
+        };
+        let vote_state = VoteState::new(&options, false, 0);
+        let drift = vote_state.lease * CLOCK_DRIFT_PERMILLE / 1000;
+        let ago = |time: Duration| Instant::now().checked_sub(time);
+        assert!(vote_state.is_promised(ago(vote_state.lease / 2)));
+        // Both clocks are as wrong as they may be.
+        let nearly = ago(vote_state.lease - 2 * drift);
+        assert!(vote_state.is_recent(nearly) && !vote_state.is_promised(nearly));
+        assert!(!vote_state.is_promised(None));
+    }
+}

@@ -1,0 +1,77 @@
+//! An application's value, as Redis has those of modules: a server that lacks the module says its name, and this
+//! one takes it back.
+//!
+//! Behind the module's id, which says `quorate-v`, come the type's name, its version and its content, each behind
+//! a number that says what follows, and 0.
+
+use crate::value::Custom;
+
+use super::reader::{Reader, put_length, put_string};
+
+/// The kind of a module's value.
+pub(super) const MODULE: u8 = 7;
+
+/// Characters of a module's name, 6 bits each.
+pub(super) const MODULE_CHARACTERS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The name `quorate-v`, and 1 for this layout in the last 10 bits.
+pub(super) const MODULE_ID: u64 = module_id(b"quorate-v") << 10 | 1;
+
+const NUMBER: u64 = 2;
+const STRING: u64 = 5;
+
+const fn module_id(name: &[u8; 9]) -> u64 {
+    let (mut id, mut at) = (0, 0);
+    while at < name.len() {
+        let mut place = 0;
+        while MODULE_CHARACTERS[place] != name[at] {
+            place += 1;
+        }
+        id = id << 6 | place as u64;
+        at += 1;
+    }
+    id
+}
+
+/// Appends what stands behind the kind.
+pub(super) fn write_own(own: &Custom, out: &mut Vec<u8>) {
+    put_length(MODULE_ID, out);
+    put_length(STRING, out);
+    put_string(own.name().as_bytes(), out);
+    put_length(NUMBER, out);
+    put_length(u64::from(own.version()), out);
+    put_length(STRING, out);
+    let mut content = Vec::new();
+    own.write(&mut content);
+    put_string(&content, out);
+    put_length(0, out);
+}
+
+/// Name, version and content. `None`: it is another module's value, or makes no sense.
+fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
+    let is_next = |from: &mut Reader<'_>, what| (from.count()? as u64 == what).then_some(());
+    is_next(from, MODULE_ID)?;
+    is_next(from, STRING)?;
+    let name = from.string()?;
+    is_next(from, NUMBER)?;
+    let version = u32::try_from(from.count()?).ok()?;
+    is_next(from, STRING)?;
+    let content = from.string()?;
+    is_next(from, 0)?;
+    Some((name, version, content))
+}
+
+/// `None`: it makes no sense, or this process does not know its type.
+pub(super) fn read_own(from: &mut Reader<'_>) -> Option<Custom> {
+    let (name, version, content) = parts(from)?;
+    Custom::read(&name, version, &content).ok()
+}
+
+/// Why a payload's content is not taken, where it is an application's value.
+pub fn why_not_own(content: &[u8]) -> Option<String> {
+    let (kind, rest) = content.split_first()?;
+    let (name, version, content) = parts(&mut Reader::new(rest, content.len()))?;
+    let read = Custom::read(&name, version, &content);
+    read.err().filter(|_| *kind == MODULE)
+}

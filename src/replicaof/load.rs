@@ -1,0 +1,181 @@
+//! The source's data, which replaces all keys.
+
+use std::cell::RefCell;
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use crate::catalog::{Dropped, Phase, Reached, Source};
+use crate::clock;
+use crate::limits::{DATABASES, RDB_PART_BYTES};
+use crate::rdb::{Dialect, Entry, FileReader, Item, read_value, seal, version_for};
+use crate::resp::parse_int;
+use crate::resp_client::{Behind, RespClient};
+use crate::value::{EncodingLimits, Value};
+
+use super::Cluster;
+use super::batch::Batch;
+use super::translate::{append, command, database, missing_database};
+
+/// How often the source is told that somebody is there.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+
+/// Reads from a connection that is written to in between.
+struct Shared<'r>(&'r RefCell<&'r mut RespClient>);
+
+impl Read for Shared<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.borrow_mut().read(buffer)
+    }
+}
+
+/// Takes all of the data in. Returns the position `to` with the database that the stream has
+/// selected there, and the dropped keys if they are counted.
+///
+/// # Errors
+/// What went wrong. Where keys were taken, the next attempt begins anew.
+pub fn load(
+    cluster: &impl Cluster,
+    source: &Source,
+    remote: &mut RespClient,
+    behind: &Behind,
+    mut to: Reached,
+) -> Result<(Reached, Option<Dropped>), String> {
+    let (rest, dropped) = {
+        let remote = RefCell::new(&mut *remote);
+        let reader = FileReader::new(Shared(&remote)).map_err(|damage| damage.to_string())?;
+        take_all(cluster, source, reader, &remote, &mut to)?
+    };
+    remote.put_back(&rest);
+    if let Behind::Mark(mark) = behind {
+        while remote.pending().len() < mark.len() {
+            remote.fill().map_err(|error| error.to_string())?;
+        }
+        if !remote.pending().starts_with(mark) {
+            return Err("its data does not end as it said".into());
+        }
+        remote.take(mark.len());
+    }
+    Ok((to, dropped))
+}
+
+/// Answers what was read behind the data, and the dropped keys.
+fn take_all<'r>(
+    cluster: &impl Cluster,
+    source: &Source,
+    mut reader: FileReader<Shared<'r>>,
+    remote: &'r RefCell<&'r mut RespClient>,
+    to: &mut Reached,
+) -> Result<(Vec<u8>, Option<Dropped>), String> {
+    // Steps of an earlier attempt, which may still come into the log, are no part of this one.
+    let at = Reached {
+        phase: Phase::Loading,
+        id: rand::random::<u64>().to_string(),
+        offset: 0,
+        db: 0,
+    };
+    let mut batch = Batch::default();
+    for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
+        batch.push(command(words, 0)?);
+    }
+    batch.commit(cluster, source, &source.reached, &at, false)?;
+    let mut batch = Batch::default();
+    let (mut told, mut has_more_databases) = (Instant::now(), false);
+    loop {
+        let dialect = reader.dialect();
+        match reader.next_item().map_err(|damage| damage.to_string())? {
+            Item::End => break,
+            Item::Entry(entry) if entry.db >= DATABASES as u64 => {
+                if !has_more_databases {
+                    tracing::warn!("left out: keys in databases from {DATABASES} on");
+                }
+                has_more_databases = true;
+                if !entry.continues {
+                    batch.drop_write(&missing_database(database(entry.db as i64)));
+                }
+            }
+            Item::Entry(entry) => {
+                if let Err(why) = take(&entry, dialect, &mut batch) {
+                    tracing::warn!("left out: {why}");
+                    batch.drop_write("unreadable value in the snapshot");
+                }
+            }
+            Item::Library(code) => {
+                batch.push(command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], 0)?)
+            }
+            Item::LeftOut(left_out) => {
+                let key = left_out.key.escape_ascii();
+                tracing::warn!("left out: '{key}', {}", left_out.what);
+                batch.drop_write(&format!("unsupported in the snapshot: {}", left_out.what));
+            }
+            // A replica passes on its master's stream, which does not select the database again.
+            Item::About(b"repl-stream-db", text) => {
+                let db = parse_int(text).ok_or("invalid repl-stream-db in the snapshot")?;
+                to.db = database(db.max(0));
+            }
+            Item::About(..) => {}
+        }
+        if batch.bytes >= RDB_PART_BYTES {
+            std::mem::take(&mut batch).commit(cluster, source, &at, &at, false)?;
+        }
+        if told.elapsed() >= SIGN_OF_LIFE {
+            told = Instant::now();
+            remote
+                .borrow_mut()
+                .send(b"\n")
+                .map_err(|error| error.to_string())?;
+            let position = reader.position();
+            cluster.report(&mut |report| {
+                (report.loaded_bytes, report.heard_ms) = (position, clock::now_ms());
+            });
+            if !cluster.still_follows(source) {
+                return Err("it is not to be followed any more".into());
+            }
+        }
+    }
+    let dropped = batch.commit(cluster, source, &at, to, true)?;
+    let position = reader.position();
+    cluster.report(&mut |report| report.loaded_bytes = position);
+    Ok((reader.into_rest().0, dropped))
+}
+
+/// Of a database that is here.
+fn take(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
+    let db = entry.db as u8;
+    let limits = EncodingLimits::default();
+    let value = || {
+        let value = read_value(entry.content, dialect, &limits);
+        value.ok_or_else(|| format!("the value of '{}' makes no sense", entry.key.escape_ascii()))
+    };
+    if entry.continues {
+        return append(entry.key, &value()?, &mut |words| {
+            batch.push(command(words, db)?);
+            Ok(())
+        });
+    }
+    let expires_at_ms = entry.expires_at_ms.to_string();
+    if entry.content.first() == Some(&0) {
+        let Value::String(text) = value()? else {
+            return Err("a string that is none".into());
+        };
+        let mut words = vec![&b"SET"[..], entry.key];
+        let text = text.as_bytes();
+        words.push(&text);
+        if entry.expires_at_ms != 0 {
+            words.extend([&b"PXAT"[..], expires_at_ms.as_bytes()]);
+        }
+        batch.push(command(&words, db)?);
+        return Ok(());
+    }
+    let mut payload = entry.content.to_vec();
+    seal(&mut payload, version_for(entry.content, dialect));
+    let words = [
+        b"RESTORE",
+        entry.key,
+        expires_at_ms.as_bytes(),
+        &payload,
+        b"REPLACE",
+        b"ABSTTL",
+    ];
+    batch.push(command(&words, db)?);
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Following a Redis or Valkey: its data comes into the log, then each of its writes as it makes them.
+//!
+//! The node that leads asks it, as a replica does, on a thread of its own. What comes goes into the log in batches,
+//! each with how far the cluster is then ([`command::following`](crate::command)). Who leads next goes on from there.
+//!
+//! ```text
+//! session.rs   one connection to the source: how it begins, and what it acknowledges
+//! load.rs      its data, which replaces all keys
+//! stream.rs    its writes, in batches that end where a transaction does
+//! reader.rs    the bytes of that stream as commands
+//! batch.rs     what is logged together
+//! translate.rs a command of the source as the log has it
+//! ```
+//!
+//! Invariants
+//! - An offset is acknowledged once a quorum has all before it on disk: `WAIT` at the source means that.
+//! - No offset past a dropped write is acknowledged. The count of those is in the catalog, and changes with the
+//!   offset. Only a full sync resets it.
+//! - That count is unknown after a full sync below cluster version 2. Nothing is acknowledged then, and the first
+//!   connection at version 2 asks for a full sync.
+//! - A batch that another leader has overtaken changes nothing.
+//! - Nothing goes before the source has begun to send data of a version that this build knows.
+//!
+//! Not done here: what is refused to clients meanwhile (`node/`).
+
+mod batch;
+mod load;
+mod reader;
+mod session;
+mod stream;
+mod translate;
+
+pub use translate::{absolute, append};
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::catalog::{Dropped, Source};
+use crate::client::FollowReport;
+use crate::command::OVERTAKEN;
+use crate::resp_client::Place;
+
+/// After how long a source is tried again that cannot be followed: first, and at most.
+const AGAIN_MIN: Duration = Duration::from_millis(200);
+const AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// The outcome of a step.
+pub struct Applied {
+    /// Commands that were answered with an error.
+    pub failed: u64,
+    pub first_error: Option<String>,
+    /// All dropped writes since the full sync began. `None`: unknown.
+    pub dropped: Option<Dropped>,
+}
+
+/// The cluster, as the thread that follows sees it.
+pub trait Cluster {
+    /// Waits until this node leads a cluster that follows a source, `at_least` so long. `None`: the node ends.
+    fn await_source(&self, at_least: Duration) -> Option<Arc<Source>>;
+
+    /// Whether that has not changed.
+    fn still_follows(&self, source: &Source) -> bool;
+
+    /// The cluster version.
+    fn version(&self) -> u16;
+
+    /// How to get into the source.
+    ///
+    /// # Errors
+    /// What is wrong with the files that are needed for that.
+    fn way_in(&self, source: &Source) -> Result<Place, String>;
+
+    /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`.
+    fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
+
+    /// Tells how it goes.
+    fn report(&self, change: &mut dyn FnMut(&mut FollowReport));
+}
+
+/// Follows whatever there is to follow, until the node ends.
+pub fn follow_sources(cluster: &impl Cluster) {
+    let (mut again, mut last) = (Duration::ZERO, String::new());
+    while let Some(source) = cluster.await_source(again) {
+        let followed = session::follow(cluster, &source);
+        cluster.report(&mut |report| report.is_connected = false);
+        let Err(trouble) = followed else {
+            (again, last) = (AGAIN_MIN, String::new());
+            continue;
+        };
+        // Another leader, or REPLICAOF, was first: no trouble, but a reason to look anew.
+        let is_overtaken = trouble.text.starts_with(OVERTAKEN);
+        // What is the same again is said once.
+        if trouble.text != last && !is_overtaken {
+            tracing::warn!(
+                "{}:{} is not followed: {}",
+                source.host,
+                source.port,
+                trouble.text
+            );
+            last.clone_from(&trouble.text);
+        }
+        cluster.report(&mut |report| report.trouble.clone_from(&trouble.text));
+        again = match trouble.is_transient || is_overtaken {
+            true => AGAIN_MIN,
+            false => (again * 2).clamp(AGAIN_MIN, AGAIN_MAX),
+        };
+    }
+}
+
+/// Why following has ended.
+struct Trouble {
+    text: String,
+    /// The next attempt needs no backoff.
+    is_transient: bool,
+}
+
+impl From<String> for Trouble {
+    fn from(text: String) -> Trouble {
+        Trouble {
+            text,
+            is_transient: false,
+        }
+    }
+}

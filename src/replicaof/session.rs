@@ -1,0 +1,152 @@
+//! One connection to the source.
+
+use std::time::Duration;
+
+use crate::catalog::{Phase, Reached, Source, version};
+use crate::clock;
+use crate::resp_client::{Answer, RespClient, await_file};
+
+use super::batch::Batch;
+use super::load::load;
+use super::stream::Stream;
+use super::{Cluster, Trouble};
+
+/// How long the source may be silent: it pings every 10 seconds unless it is told otherwise, and says that it
+/// lives while it prepares its data.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
+/// version can load, and refuses the sync if the data does not fit.
+const VALKEY_VERSION: &str = "9.2.0";
+
+/// What the source has agreed to.
+enum Begin {
+    /// All of its data comes, and then what it wrote from this offset on.
+    Anew(Reached),
+    /// What it has written since.
+    Onward(Reached),
+}
+
+/// Follows a source until it is not to be followed any more.
+///
+/// # Errors
+/// Why it cannot be.
+pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
+    let place = cluster.way_in(source)?;
+    let mut remote = place.connect(PATIENCE)?;
+    greet(&mut remote)?;
+    let is_cluster_node = is_cluster_node(&mut remote)?;
+    cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
+    let here = &source.reached;
+    let is_synced = here.phase == Phase::Following;
+    let is_counted = source.dropped.is_some();
+    let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
+    if !can_resume {
+        // A new leader may not have heard yet how far the cluster is. All would be sent again for nothing.
+        Batch::default().commit(cluster, source, here, here, false)?;
+    }
+    let (reached, dropped) = match ask(&mut remote, here, can_resume)? {
+        Begin::Onward(reached) => {
+            if reached != *here {
+                // The next step begins where the log says that the cluster is.
+                Batch::default().commit(cluster, source, here, &reached, false)?;
+            }
+            (reached, source.dropped.clone())
+        }
+        Begin::Anew(to) => {
+            if is_synced && !can_resume {
+                tracing::warn!(
+                    "full sync from {place}: dropped writes were not counted before the upgrade"
+                );
+            }
+            if is_cluster_node {
+                tracing::warn!(
+                    "{place} is a Redis Cluster node: only the keys of its shard are replicated; quorate import \
+                     copies a whole cluster"
+                );
+            }
+            tracing::info!("{place} sends its data");
+            let behind = await_file(&mut remote)?;
+            let loaded = load(cluster, source, &mut remote, &behind, to)?;
+            tracing::info!(
+                "{place}: its data is here, up to offset {}",
+                loaded.0.offset
+            );
+            loaded
+        }
+    };
+    if dropped.is_none() {
+        tracing::warn!(
+            "no offset is acknowledged to {place} until every node is upgraded: WAIT there times out"
+        );
+    }
+    cluster.report(&mut |report| {
+        (report.is_connected, report.heard_ms) = (true, clock::now_ms());
+        report.offset_received = reached.offset;
+        report.trouble.clear();
+    });
+    Stream::new(cluster, source, reached, dropped).follow(&mut remote)
+}
+
+/// Says what this understands. Not where it listens: a Sentinel would take it for a replica that it may command.
+fn greet(remote: &mut RespClient) -> Result<(), String> {
+    let asked: [&[&str]; 3] = [
+        &["PING"],
+        &[
+            "REPLCONF", "capa", "eof", "capa", "psync2", "capa", "quorate",
+        ],
+        &["REPLCONF", "version", VALKEY_VERSION],
+    ];
+    for words in asked {
+        let answer = remote.call(words).map_err(|error| error.to_string())?;
+        // An old server does not know all of it, and does without.
+        if let Answer::Error(text) = answer
+            && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
+        {
+            return Err(format!("{text} (masteruser and masterauth say who asks)"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the source runs in cluster mode, if its user may ask that.
+fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
+    let info = remote
+        .call(&["INFO", "cluster"])
+        .map_err(|error| error.to_string())?;
+    Ok(info.text().lines().any(|line| line == "cluster_enabled:1"))
+}
+
+fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Begin, String> {
+    // It names the first byte that is wanted.
+    let next = (reached.offset + 1).to_string();
+    let request = match is_onward {
+        true => ["PSYNC", &reached.id, &next],
+        false => ["PSYNC", "?", "-1"],
+    };
+    let mut bytes = Vec::new();
+    crate::resp_client::encode(&request, &mut bytes);
+    remote.send(&bytes).map_err(|error| error.to_string())?;
+    loop {
+        let line = remote.line().map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&line).into_owned();
+        let words: Vec<&str> = text.split(' ').collect();
+        return match words[..] {
+            // A sign of life.
+            [""] => continue,
+            ["+FULLRESYNC", id, offset] => Ok(Begin::Anew(Reached {
+                phase: Phase::Following,
+                id: id.to_string(),
+                offset: offset.parse().map_err(|_| format!("no offset: {text}"))?,
+                db: 0,
+            })),
+            ["+CONTINUE"] if is_onward => Ok(Begin::Onward(reached.clone())),
+            // It has another history since, which goes on from the same place.
+            ["+CONTINUE", id] if is_onward => Ok(Begin::Onward(Reached {
+                id: id.to_string(),
+                ..reached.clone()
+            })),
+            _ => Err(format!("it does not let itself be followed: {text}")),
+        };
+    }
+}

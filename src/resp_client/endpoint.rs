@@ -1,0 +1,113 @@
+//! Where another server is, and how it lets this process in.
+
+use std::fmt;
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use super::{RespClient, Stream};
+
+/// How long a connection may take to come about.
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+
+/// A server, with who asks.
+#[derive(Clone, Default)]
+pub struct Place {
+    /// A name or an address; the path of a Unix socket where it begins with `/`.
+    pub host: String,
+    pub port: u16,
+    pub user: Option<String>,
+    pub password: Option<String>,
+    /// How it is spoken to where it encrypts.
+    pub tls: Option<Arc<ClientConfig>>,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.starts_with('/') {
+            true => f.write_str(&self.host),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+impl fmt::Debug for Place {
+    /// Without the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Place({self})")
+    }
+}
+
+impl Place {
+    /// `host:port`, `[::1]:port`, or the path of a Unix socket.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &str) -> Result<Place, String> {
+        let place = |host: &str, port| Place {
+            host: host.trim_matches(['[', ']']).to_string(),
+            port,
+            ..Place::default()
+        };
+        if text.starts_with('/') {
+            return Ok(place(text, 0));
+        }
+        let parts = text.rsplit_once(':');
+        let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        match parts {
+            Some((host, port)) if !host.is_empty() => Ok(place(host, port)),
+            _ => Err(format!("'{text}' is no server: write host:port")),
+        }
+    }
+
+    /// Connects, and says who asks. The server may be silent for `patience`.
+    ///
+    /// # Errors
+    /// What is in the way, with the place.
+    pub fn connect(&self, patience: Duration) -> Result<RespClient, String> {
+        let failed = |error: io::Error| format!("{self}: {error}");
+        let stream = self.stream().map_err(failed)?;
+        let mut remote = RespClient::new(stream);
+        remote.set_patience(Some(patience)).map_err(failed)?;
+        if let Some(password) = &self.password {
+            let answer = match &self.user {
+                Some(user) => remote.call(&["AUTH", user, password]),
+                None => remote.call(&["AUTH", password]),
+            };
+            let refused = |text: String| format!("{self} does not take the password: {text}");
+            answer.map_err(failed)?.ok().map_err(refused)?;
+        }
+        Ok(remote)
+    }
+
+    fn stream(&self) -> io::Result<Stream> {
+        if self.host.starts_with('/') {
+            return UnixStream::connect(&self.host).map(Stream::Local);
+        }
+        let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        for address in (&self.host[..], self.port).to_socket_addrs()? {
+            match TcpStream::connect_timeout(&address, CONNECT_WITHIN) {
+                Err(error) => failure = error,
+                Ok(stream) => {
+                    stream.set_nodelay(true)?;
+                    return self.secured(stream);
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    fn secured(&self, stream: TcpStream) -> io::Result<Stream> {
+        let Some(tls) = &self.tls else {
+            return Ok(Stream::Plain(stream));
+        };
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        let session = ClientConnection::new(tls.clone(), name).map_err(io::Error::other)?;
+        Ok(Stream::Secured(Box::new(StreamOwned::new(session, stream))))
+    }
+}

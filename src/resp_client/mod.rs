@@ -1,0 +1,298 @@
+//! Another server that speaks RESP, asked by a thread that waits for its answers.
+//!
+//! Invariants
+//! - Nothing here runs on a core that serves: every call blocks.
+//! - A server that is silent is given up after a time ([`RespClient::set_patience`]).
+//! - What a server claims of its answers' length reserves no memory.
+//!
+//! Not done here: what is asked (`follow/`, `moving/`).
+
+mod endpoint;
+mod reply;
+mod url;
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use rustls::{ClientConnection, StreamOwned};
+
+use crate::limits::BULK_BYTES_MAX;
+use crate::resp::reply_bytes;
+
+pub use endpoint::Place;
+pub use reply::Answer;
+pub use url::Url;
+
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 64 * 1024;
+
+/// Bytes of a line, and of an answer: that of the largest value, and what stands around it.
+const LINE_BYTES_MAX: usize = 64 * 1024;
+const ANSWER_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
+
+enum Stream {
+    Plain(TcpStream),
+    Local(UnixStream),
+    Secured(Box<StreamOwned<ClientConnection, TcpStream>>),
+}
+
+/// A connection to it.
+pub struct RespClient {
+    stream: Stream,
+    /// What came and was not taken.
+    input: Vec<u8>,
+    taken: usize,
+}
+
+/// Appends a request.
+pub fn encode<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
+    let mut digits = itoa::Buffer::new();
+    let mut head = |kind: u8, number: usize, out: &mut Vec<u8>| {
+        out.push(kind);
+        out.extend_from_slice(digits.format(number).as_bytes());
+        out.extend_from_slice(b"\r\n");
+    };
+    head(b'*', args.len(), out);
+    for arg in args {
+        let arg = arg.as_ref();
+        head(b'$', arg.len(), out);
+        out.extend_from_slice(arg);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+impl RespClient {
+    fn new(stream: Stream) -> RespClient {
+        RespClient {
+            stream,
+            input: Vec::new(),
+            taken: 0,
+        }
+    }
+
+    /// How long the server may be silent, or not read, before it is given up. `None`: for ever.
+    ///
+    /// # Errors
+    /// The socket's.
+    pub fn set_patience(&self, patience: Option<Duration>) -> io::Result<()> {
+        match &self.stream {
+            Stream::Plain(stream) => set_patience(stream, patience),
+            Stream::Secured(stream) => set_patience(&stream.sock, patience),
+            Stream::Local(stream) => {
+                stream.set_read_timeout(patience)?;
+                stream.set_write_timeout(patience)
+            }
+        }
+    }
+
+    /// Sends bytes as they are.
+    ///
+    /// # Errors
+    /// The connection's.
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.stream {
+            Stream::Plain(stream) => stream.write_all(bytes),
+            Stream::Local(stream) => stream.write_all(bytes),
+            Stream::Secured(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+        }
+    }
+
+    /// Sends a request and waits for the answer.
+    ///
+    /// # Errors
+    /// The connection's. An error that the server answers is an [`Answer`].
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Answer> {
+        let mut request = Vec::new();
+        encode(args, &mut request);
+        self.send(&request)?;
+        self.answer()
+    }
+
+    /// The next answer.
+    ///
+    /// # Errors
+    /// The connection's, its end included.
+    pub fn answer(&mut self) -> io::Result<Answer> {
+        let length = self.await_answer()?;
+        let bytes = &self.input[self.taken..self.taken + length];
+        let answer = Answer::read(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        self.taken += length;
+        Ok(answer)
+    }
+
+    /// Takes the next answer, of which only an error is of interest.
+    ///
+    /// # Errors
+    /// As [`RespClient::answer`].
+    pub fn skip_answer(&mut self) -> io::Result<Option<String>> {
+        let length = self.await_answer()?;
+        let bytes = &self.input[self.taken..self.taken + length];
+        let error = match bytes {
+            [b'-', text @ .., _, _] => Some(String::from_utf8_lossy(text).into_owned()),
+            _ => None,
+        };
+        self.taken += length;
+        Ok(error)
+    }
+
+    #[inline]
+    fn await_answer(&mut self) -> io::Result<usize> {
+        loop {
+            if let Some(length) = reply_bytes(&self.input[self.taken..]) {
+                return Ok(length);
+            }
+            self.fill_to(ANSWER_BYTES_MAX)?;
+        }
+    }
+
+    /// The next line, without its end.
+    ///
+    /// # Errors
+    /// As [`RespClient::answer`].
+    pub fn line(&mut self) -> io::Result<Vec<u8>> {
+        loop {
+            let rest = &self.input[self.taken..];
+            if let Some(end) = memchr::memchr(b'\n', rest) {
+                let line = rest[..end].trim_ascii_end().to_vec();
+                self.taken += end + 1;
+                return Ok(line);
+            }
+            self.fill_to(LINE_BYTES_MAX)?;
+        }
+    }
+
+    /// Waits for more of what is no longer than this.
+    #[inline]
+    fn fill_to(&mut self, bytes_max: usize) -> io::Result<()> {
+        if self.pending().len() > bytes_max {
+            let text = "what it sends has no end";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        self.fill()
+    }
+
+    /// What came and was not taken.
+    pub fn pending(&self) -> &[u8] {
+        &self.input[self.taken..]
+    }
+
+    /// So many of these bytes are done with.
+    pub fn take(&mut self, count: usize) {
+        self.taken += count;
+    }
+
+    /// Bytes that were read and are to be read again.
+    pub fn put_back(&mut self, bytes: &[u8]) {
+        self.input.drain(..self.taken);
+        self.taken = 0;
+        self.input.splice(0..0, bytes.iter().copied());
+    }
+
+    /// Waits for more.
+    ///
+    /// # Errors
+    /// As [`RespClient::answer`].
+    pub fn fill(&mut self) -> io::Result<()> {
+        if self.taken > 0 {
+            self.input.drain(..self.taken);
+            self.taken = 0;
+        }
+        let before = self.input.len();
+        // As much as came: a long answer is not looked at anew for each of its packets.
+        self.input.resize(before + READ_BYTES.max(before), 0);
+        let read = self.stream.read(&mut self.input[before..]);
+        self.input.truncate(before + *read.as_ref().unwrap_or(&0));
+        match read? {
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "it closed the connection",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn set_patience(stream: &TcpStream, patience: Option<Duration>) -> io::Result<()> {
+    stream.set_read_timeout(patience)?;
+    stream.set_write_timeout(patience)
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let read = match self {
+                Stream::Plain(stream) => stream.read(buffer),
+                Stream::Local(stream) => stream.read(buffer),
+                Stream::Secured(stream) => stream.read(buffer),
+            };
+            match read {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // As the system says it of a socket with a timeout.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "it is silent"));
+                }
+                read => return read,
+            }
+        }
+    }
+}
+
+impl Read for RespClient {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let pending = &self.input[self.taken..];
+        if pending.is_empty() {
+            return self.stream.read(buffer);
+        }
+        let count = pending.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&pending[..count]);
+        self.taken += count;
+        Ok(count)
+    }
+}
+
+/// Asks a server for all that it holds: an RDB file comes next. What comes behind that is [`Behind`].
+///
+/// # Errors
+/// Why it does not send that, in one line.
+pub fn synchronize(remote: &mut RespClient) -> Result<Behind, String> {
+    let failed = |error: io::Error| error.to_string();
+    // Where a server does not know one of them, it does without.
+    remote.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
+    remote
+        .call(&["REPLCONF", "rdb-only", "1"])
+        .map_err(failed)?;
+    remote.send(b"SYNC\r\n").map_err(failed)?;
+    await_file(remote)
+}
+
+/// What follows a file that a server sends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Behind {
+    /// The stream, at once: the file's length was known.
+    Stream,
+    /// These bytes, which say that the file was whole.
+    Mark(Vec<u8>),
+}
+
+/// Waits for the head of a file: `$` with its length, or with what stands behind it.
+///
+/// # Errors
+/// The server's, or the connection's.
+pub fn await_file(remote: &mut RespClient) -> Result<Behind, String> {
+    loop {
+        let line = remote.line().map_err(|error| error.to_string())?;
+        return match &line[..] {
+            // Signs of life, while it writes the file.
+            [] => continue,
+            [b'$', b'E', b'O', b'F', b':', mark @ ..] => Ok(Behind::Mark(mark.to_vec())),
+            [b'$', ..] => Ok(Behind::Stream),
+            [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
+            other => Err(format!(
+                "an answer that makes no sense: {}",
+                other.escape_ascii()
+            )),
+        };
+    }
+}

@@ -1,0 +1,69 @@
+//! Connections that begin elsewhere and are served here: those that encrypt, once their handshakes are done,
+//! and those of the Unix socket, which one core accepts for all.
+
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crate::rt::Doorbell;
+use crate::tls::Session;
+
+/// A connection that nobody serves yet.
+pub enum Handoff {
+    /// By a port without TLS.
+    Plain(OwnedFd),
+    Secured(TcpStream, Box<Session>),
+    /// By the Unix socket with this path.
+    Local(OwnedFd, Arc<str>),
+}
+
+/// Where they wait for their core. Clones share it.
+#[derive(Clone, Default)]
+pub struct HandoffQueue(Arc<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    all: Mutex<Vec<Handoff>>,
+    has_any: AtomicBool,
+    doorbell: OnceLock<Doorbell>,
+}
+
+impl HandoffQueue {
+    /// How to wake the core. Once; what came before is seen when the core wakes by itself.
+    pub fn connect(&self, doorbell: Doorbell) {
+        // There is one core, and so one doorbell.
+        let _ = self.0.doorbell.set(doorbell);
+    }
+
+    /// A poisoned lock means that a thread died between two moves, each of which leaves the list whole.
+    fn all(&self) -> MutexGuard<'_, Vec<Handoff>> {
+        self.0.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has the core serve the other end of a socket of this process, from any thread. `name` stands for its
+    /// address.
+    pub fn hand_over(&self, socket: OwnedFd, name: &str) {
+        self.push(Handoff::Local(socket, name.into()));
+    }
+
+    /// Hands a connection over, from any thread.
+    pub(super) fn push(&self, arrival: Handoff) {
+        self.all().push(arrival);
+        self.0.has_any.store(true, Ordering::Release);
+        if let Some(doorbell) = self.0.doorbell.get() {
+            doorbell.ring();
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_any(&self) -> bool {
+        self.0.has_any.load(Ordering::Acquire)
+    }
+
+    /// Takes all that wait.
+    pub(super) fn take(&self) -> Vec<Handoff> {
+        self.0.has_any.store(false, Ordering::Release);
+        std::mem::take(&mut *self.all())
+    }
+}

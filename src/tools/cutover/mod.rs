@@ -1,0 +1,337 @@
+//! `quorate cutover`: from a Redis that is followed to the cluster that follows it, without a write lost.
+//!
+//! 1. Check both servers (`checks.rs`). Nothing has changed yet.
+//! 2. Pause the source's writes, and wait until the target has reached the source's offset.
+//! 3. Check again, also that the pause still holds. A refusal lifts the pause.
+//! 4. `REPLICAOF NO ONE` at the target.
+//! 5. Verify that neither side has moved between the last check and the switch.
+//!
+//! Not done here: a quorate source. Its `CLIENT PAUSE` holds on one node only, and the offsets in its `INFO` are
+//! log indexes.
+
+mod checks;
+
+use std::time::{Duration, Instant};
+
+use crate::resp_client::{Answer, Place, RespClient};
+
+use super::arguments::Arguments;
+use super::status::{ALLOW_PARTIAL, Failure};
+
+use checks::{
+    Info, Refusal, check_history, check_link, dropped_writes, is_idle, other_masters,
+    over_memory_limit,
+};
+
+const USAGE: &str = "\
+usage: quorate cutover SOURCE TARGET
+
+SOURCE is the Redis or Valkey master that TARGET follows (REPLICAOF). Its writes are paused until TARGET has all of
+them and takes writes itself. Then move your clients, before the pause ends.
+
+It refuses, with status 1 and SOURCE not paused, if TARGET follows another server, the link is down, or SOURCE is a
+replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its maxmemory, or if SOURCE is
+one of several masters of a Redis Cluster.
+  --hold SECONDS   how long writes are paused at SOURCE; 30";
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the target may take to reconnect, and to receive the last writes. Each is at most half of the pause.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Errors after which a command has certainly not run.
+const REJECTIONS: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
+
+struct Server {
+    place: Place,
+    remote: RespClient,
+}
+
+impl Server {
+    fn connect(place: Place) -> Result<Server, String> {
+        let remote = place.connect(TIMEOUT)?;
+        Ok(Server { place, remote })
+    }
+
+    /// An error reply is an [`Answer`].
+    fn call(&mut self, words: &[&str]) -> Result<Answer, String> {
+        let answer = self.remote.call(words);
+        answer.map_err(|error| format!("{}: {error}", self.place))
+    }
+
+    fn ask(&mut self, words: &[&str]) -> Result<String, String> {
+        let answer = self.call(words)?.ok();
+        let answer = answer.map_err(|error| format!("{}: {}: {error}", self.place, words[0]))?;
+        Ok(answer.text())
+    }
+
+    fn info(&mut self, section: &str) -> Result<Info, String> {
+        Ok(Info::parse(&self.ask(&["INFO", section])?))
+    }
+}
+
+struct Cutover {
+    source: Server,
+    target: Server,
+    /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the
+    /// offset, which prove that everything has arrived, but not the state of the link.
+    asks_leader: bool,
+    hold: Duration,
+    allows_partial: bool,
+}
+
+/// Both sides at the time of a check.
+struct Checked {
+    replication_id: String,
+    source_offset: u64,
+    omissions: Vec<String>,
+}
+
+pub fn run(args: &[String]) -> Result<(), Failure> {
+    let arguments = Arguments::read(args, 2, &["--source-tls"], &["--hold"], USAGE)?;
+    let hold = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
+    let source = arguments.source(&arguments.words[0])?;
+    let target = arguments.place(&arguments.words[1])?;
+    let mut cutover = Cutover {
+        source: Server::connect(source.clone())?,
+        target: Server::connect(target.clone())?,
+        asks_leader: true,
+        hold,
+        allows_partial: arguments.has(ALLOW_PARTIAL),
+    };
+    let prepared = cutover.prepare();
+    prepared.map_err(|why| format!("{why}\nNothing was changed."))?;
+
+    let paused = Instant::now();
+    let pause = ["CLIENT", "PAUSE", &hold.as_millis().to_string(), "WRITE"];
+    let answer = cutover.source.call(&pause);
+    if let Answer::Error(error) = answer.map_err(|why| cutover.abort(&why))? {
+        return Err(format!("{source}: CLIENT PAUSE: {error}\nNothing was changed.").into());
+    }
+    let checked = cutover.catch_up(paused);
+    let checked = checked.map_err(|why| cutover.abort(&why))?;
+    cutover.switch(paused)?;
+    cutover.verify(&checked, paused).map_err(|why| {
+        format!("{target} takes writes now, but may lack some of {source}: {why}\nKeep {source} and compare the two.")
+    })?;
+
+    for omission in &checked.omissions {
+        eprintln!("left out: {omission}");
+    }
+    let offset = checked.source_offset;
+    match checked.omissions.is_empty() {
+        true => println!("{target} has all up to offset {offset} and takes writes."),
+        false => println!("{target} is at offset {offset}, with omissions, and takes writes."),
+    }
+    let left = hold.saturating_sub(paused.elapsed()).as_secs();
+    println!("Move your clients there now: {source} holds writes back for {left} seconds more.");
+    Ok(())
+}
+
+impl Cutover {
+    /// The first check, which gives the target time to reconnect.
+    fn prepare(&mut self) -> Result<(), String> {
+        if !self
+            .source
+            .info("server")?
+            .text("quorate_version")
+            .is_empty()
+        {
+            return Err("the source is a quorate node, whose pause does not hold for its whole cluster: stop its \
+                        clients, run quorate compare, then REPLICAOF NO ONE at the target"
+                .into());
+        }
+        let begun = Instant::now();
+        loop {
+            self.find_leader()?;
+            match self.check() {
+                Err(Refusal::Transient(_))
+                    if begun.elapsed() < RECONNECT_TIMEOUT.min(self.hold / 2) =>
+                {
+                    std::thread::sleep(10 * POLL_INTERVAL);
+                }
+                checked => return checked.map(drop).map_err(Refusal::message),
+            }
+        }
+    }
+
+    /// Moves the connection from a Raft follower to its leader.
+    fn find_leader(&mut self) -> Result<(), String> {
+        let raft = self.target.info("raft")?;
+        let address = raft.text("raft_leader_address");
+        if !self.asks_leader || address.is_empty() || raft.text("raft_role") == "leader" {
+            return Ok(());
+        }
+        let leader = Place::parse(address).and_then(|Place { host, port, .. }| {
+            let place = self.target.place.clone();
+            let mut leader = Server::connect(Place {
+                host,
+                port,
+                ..place
+            })?;
+            // Behind address translation, another server may have that address.
+            match leader.info("raft")?.text("raft_cluster_id") == raft.text("raft_cluster_id") {
+                true => Ok(leader),
+                false => Err(format!("{address} is not in the same cluster")),
+            }
+        });
+        match leader {
+            Ok(leader) => self.target = leader,
+            Err(why) => {
+                eprintln!(
+                    "cannot reach the target's leader ({why}); going on through the follower"
+                );
+                self.asks_leader = false;
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&mut self) -> Result<Checked, Refusal> {
+        let target = self
+            .target
+            .info("replication")
+            .map_err(Refusal::Permanent)?;
+        let source = self
+            .source
+            .info("replication")
+            .map_err(Refusal::Permanent)?;
+        check_history(&source, &target)?;
+        check_link(&source, self.asks_leader.then_some(&target))?;
+        let mut omissions = dropped_writes(&target);
+        omissions.extend(self.other_shards().map_err(Refusal::Permanent)?);
+        let memory = self.target.info("memory").map_err(Refusal::Permanent)?;
+        omissions.extend(over_memory_limit(&memory));
+        if !omissions.is_empty() && !self.allows_partial {
+            return Err(Refusal::Permanent(format!(
+                "the target lacks data:\n  {}\n{ALLOW_PARTIAL} accepts that",
+                omissions.join("\n  ")
+            )));
+        }
+        Ok(Checked {
+            replication_id: source.text("master_replid").into(),
+            source_offset: source
+                .number("master_repl_offset")
+                .map_err(Refusal::Permanent)?,
+            omissions,
+        })
+    }
+
+    /// What the source lacks itself, as one master of a Redis Cluster.
+    fn other_shards(&mut self) -> Result<Option<String>, String> {
+        if self.source.info("cluster")?.text("cluster_enabled") != "1" {
+            return Ok(None);
+        }
+        let others = match self.source.call(&["CLUSTER", "NODES"])?.ok() {
+            Ok(nodes) => other_masters(&nodes.text()).join(", "),
+            Err(error) => format!("CLUSTER NODES: {error}"),
+        };
+        let text =
+            format!("the keys of the other masters of the source's Redis Cluster ({others})");
+        Ok((!others.is_empty()).then_some(text))
+    }
+
+    /// Waits for the last writes of the paused source, and checks again.
+    fn catch_up(&mut self, paused: Instant) -> Result<Checked, String> {
+        let source = self.source.info("replication")?;
+        let end = source.number("master_repl_offset")?;
+        loop {
+            let target = self.target.info("replication")?;
+            check_history(&source, &target).map_err(Refusal::message)?;
+            let offset = target.number("quorate_source_offset")?;
+            if offset >= end {
+                break;
+            }
+            if paused.elapsed() > CATCH_UP_TIMEOUT.min(self.hold / 2) {
+                return Err(format!(
+                    "the target has not caught up: it is at offset {offset} of {end}"
+                ));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let checked = self.check().map_err(Refusal::message)?;
+        // The last quarter is left for the switch.
+        if paused.elapsed() > self.hold - self.hold / 4 {
+            return Err("the pause ends before the switch: give a longer --hold".into());
+        }
+        if checked.replication_id != source.text("master_replid")
+            || !is_idle(end, checked.source_offset, paused.elapsed())
+        {
+            return Err("the source has taken writes during the pause".into());
+        }
+        Ok(Checked {
+            source_offset: end,
+            ..checked
+        })
+    }
+
+    /// Lifts the pause, and adds the outcome to the reason for that.
+    fn abort(&self, why: &str) -> String {
+        let source = &self.source.place;
+        // The first connection may be broken, or owe a reply.
+        let connected = Server::connect(source.clone());
+        match connected.and_then(|mut server| server.ask(&["CLIENT", "UNPAUSE"])) {
+            Ok(_) => format!("{why}\nNothing was switched: {source} takes writes as before."),
+            Err(error) => format!(
+                "{why}\nNothing was switched, but {source} may stay paused for {} seconds: {error}",
+                self.hold.as_secs()
+            ),
+        }
+    }
+
+    fn switch(&mut self, paused: Instant) -> Result<(), String> {
+        let left = self.hold.saturating_sub(paused.elapsed());
+        let timeout = self
+            .target
+            .remote
+            .set_patience(Some(left.max(POLL_INTERVAL)));
+        timeout.map_err(|error| self.abort(&error.to_string()))?;
+        let why = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
+            Ok(Answer::Error(error)) if REJECTIONS.iter().any(|code| error.starts_with(code)) => {
+                return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.place)));
+            }
+            Ok(Answer::Error(why)) | Err(why) => why,
+            Ok(_) => return Ok(()),
+        };
+        // It may have run: then writes at the source would be lost.
+        let (source, target) = (&self.source.place, &self.target.place);
+        Err(format!(
+            "{why}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
+             before the pause at {source} ends, {} seconds after it began. If {target} still follows, CLIENT \
+             UNPAUSE at {source} cancels the cutover.",
+            self.hold.as_secs()
+        ))
+    }
+
+    fn verify(&mut self, checked: &Checked, paused: Instant) -> Result<(), String> {
+        let source = self.source.info("replication")?;
+        let offset = source.number("master_repl_offset")?;
+        if source.text("master_replid") != checked.replication_id
+            || !is_idle(checked.source_offset, offset, paused.elapsed())
+        {
+            return Err("the source has taken writes during the switch".into());
+        }
+        if paused.elapsed() >= self.hold {
+            return Err("the pause has ended during the switch".into());
+        }
+        let begun = Instant::now();
+        // The core that answers INFO may apply the switch a moment later.
+        let target = loop {
+            let target = self.target.info("replication")?;
+            if target.text("quorate_source_phase") == "left" || begun.elapsed() > TIMEOUT {
+                break target;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        };
+        let is_unchanged = target.text("quorate_source_phase") == "left"
+            && target.text("quorate_source_replid") == checked.replication_id
+            && target.number("quorate_source_offset")? >= checked.source_offset;
+        match is_unchanged {
+            true => Ok(()),
+            false => Err("the target has begun another sync during the switch".into()),
+        }
+    }
+}

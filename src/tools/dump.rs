@@ -1,0 +1,107 @@
+//! One key of a live server, as `DUMP` and the commands around it describe it.
+
+use crate::rdb::{Dialect, Form, read_value, unseal, write_value};
+use crate::resp_client::Answer;
+use crate::value::{EncodingLimits, StreamId, Value};
+
+use super::json_read::parse_id;
+
+/// RDB type of a stream without `entries-added`, `max-deleted-entry-id` and `entries-read`.
+const STREAM_WITHOUT_COUNTERS: u8 = 15;
+
+/// What a server has under a key.
+pub enum Found {
+    KeyMisses,
+    Key(Dump),
+    /// With the reason.
+    Unreadable(String),
+}
+
+pub struct Dump {
+    /// The value's RDB type and content.
+    pub content: Vec<u8>,
+    pub dialect: Dialect,
+    /// Unix time; 0 for never.
+    pub expires_at_ms: u64,
+    /// Whether the expiry was computed from a time to live and this machine's clock.
+    pub is_expiry_estimated: bool,
+}
+
+impl Dump {
+    /// From the replies to `DUMP` and `PEXPIRETIME`; or to `PTTL`, which counts from `ttl_base_ms`.
+    pub fn read(payload: Answer, expiry: &Answer, ttl_base_ms: Option<u64>) -> Found {
+        let mut content = match payload {
+            Answer::Nil => return Found::KeyMisses,
+            Answer::Text(payload) => payload,
+            other => return Found::Unreadable(format!("DUMP failed: {}", other.text())),
+        };
+        let expires_at_ms = match expiry.int() {
+            None => return Found::Unreadable(format!("its expiry is unknown: {}", expiry.text())),
+            Some(-1) => 0,
+            Some(..0) => return Found::KeyMisses,
+            Some(time_ms) => (time_ms as u64 + ttl_base_ms.unwrap_or(0)).max(1),
+        };
+        let Some((length, dialect)) =
+            unseal(&content).map(|(value, dialect)| (value.len(), dialect))
+        else {
+            return Found::Unreadable(
+                "its DUMP payload has an unknown version or a bad checksum".into(),
+            );
+        };
+        content.truncate(length);
+        Found::Key(Dump {
+            content,
+            dialect,
+            expires_at_ms,
+            is_expiry_estimated: ttl_base_ms.is_some(),
+        })
+    }
+
+    /// `None` for a type that quorate does not have.
+    pub fn value(&self) -> Option<Value> {
+        read_value(&self.content, self.dialect, &EncodingLimits::default())
+    }
+
+    /// Redis before 7.0 has none. quorate has them, but dumps the format that every Redis reads.
+    pub fn lacks_stream_counters(&self) -> bool {
+        self.content.first() == Some(&STREAM_WITHOUT_COUNTERS)
+    }
+
+    /// Completes a stream from the replies to `XINFO STREAM` and `XINFO GROUPS`.
+    ///
+    /// # Errors
+    /// `XINFO` is forbidden.
+    pub fn add_stream_counters(&mut self, info: Answer, groups: Answer) -> Result<(), String> {
+        if let Answer::Error(why) = &info
+            && why.starts_with("NOPERM")
+        {
+            return Err(format!("XINFO failed: {why}"));
+        }
+        let id = |of: &Answer, name| -> Option<StreamId> { parse_id(&of.field(name)?.text()) };
+        let count = |of: &Answer, name| u64::try_from(of.field(name)?.int()?).ok();
+        let (Some(Value::Stream(mut stream)), Some(mut added)) =
+            (self.value(), count(&info, "entries-added"))
+        else {
+            return Ok(());
+        };
+        let last_id = stream.last_id();
+        // It was written to after the dump: the later counters would not fit.
+        if id(&info, "last-generated-id") != Some(last_id) {
+            return Ok(());
+        }
+        added = added.max(stream.len() as u64);
+        stream.set_ids(last_id, id(&info, "max-deleted-entry-id"), Some(added));
+        for listed in groups.items() {
+            let name = listed.field("name").map_or(&[][..], Answer::bytes);
+            stream.change_group(name, |group| {
+                if id(listed, "last-delivered-id") == Some(group.last_id) {
+                    group.entries_read = count(listed, "entries-read");
+                }
+            });
+        }
+        self.content.clear();
+        write_value(Value::Stream(stream).view(), Form::Exact, &mut self.content);
+        self.dialect = Dialect::Redis;
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! `quorate export`: a snapshot of a running node, a Redis or a Valkey, as an RDB file or as JSON lines.
+//!
+//! The server is always asked for a lossless file. For `--target` it is converted here, so that any server can be
+//! exported for any target.
+
+use std::io::Write;
+
+use crate::backup_store::{self, Copied, Output, Target};
+use crate::limits::RDB_PART_BYTES;
+use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
+use crate::resp_client::RespClient;
+
+use super::arguments::Arguments;
+use super::json::JsonWriter;
+use super::progress::Progress;
+use super::snapshot::{Product, Source};
+use super::status::{Failure, Omissions};
+
+const USAGE: &str = "\
+usage: quorate export --from SERVER FILE
+
+Writes a snapshot as an RDB file. Reads and writes go on meanwhile. FILE may be s3://bucket/file, a FIFO, or - for
+standard output. A name that ends in .gz or .zst is compressed.
+  --target NAME    the server that is to load it: redis-X[.Y] (from 5; redis-8 means 8.0), valkey-X[.Y], or redis or
+                   valkey for the newest. What it cannot hold is left out and named. Without --target nothing is left
+                   out, and each value has the oldest Redis format that holds it.
+  --format jsonl   a line of JSON for each key instead";
+
+/// What is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// An RDB file; without a receiver, as the server sends it.
+    Rdb(Option<Receiver>),
+    Jsonl,
+}
+
+pub fn run(args: &[String]) -> Result<(), Failure> {
+    let arguments = Arguments::read(args, 1, &[], &["--from", "--format", "--target"], USAGE)?;
+    let Some(from) = arguments.value("--from") else {
+        return Err(format!("--from is required\n\n{USAGE}").into());
+    };
+    let (from, path) = (arguments.place(from)?, &arguments.words[0]);
+    let format = format(&arguments)?;
+    let Output { target, is_stream } = Output::create(path)?;
+    let mut omissions = Omissions::default();
+    let mut source = Source::connect(&from, &mut omissions)?;
+    // Without the announcement a Valkey writes the dialect that Redis loads too.
+    let version = source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect())?;
+    // Our own header does not bound the types in the file.
+    let loads_as_it_is =
+        |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
+    let exported = match format {
+        Format::Jsonl => write_jsonl(&mut source, target, &mut omissions),
+        Format::Rdb(Some(receiver)) if !loads_as_it_is(receiver) => {
+            convert(&mut source, receiver, target, &mut omissions)
+        }
+        Format::Rdb(_) => copy(&mut source, target, &mut omissions),
+    };
+    let exported = exported.map_err(|why| format!("{path}: {why}"))?;
+    match is_stream {
+        true => eprintln!("exported: {exported}"),
+        false => println!("exported: {exported}"),
+    }
+    omissions.conclude(&arguments)
+}
+
+fn format(arguments: &Arguments) -> Result<Format, String> {
+    let receiver = arguments.value("--target").map(|name| {
+        Receiver::named(name).ok_or_else(|| {
+            format!(
+                "--target {name}: expected redis, valkey, redis-X[.Y] from 5 or valkey-X[.Y] from 7"
+            )
+        })
+    });
+    match (arguments.value("--format"), receiver.transpose()?) {
+        (None | Some("rdb"), receiver) => Ok(Format::Rdb(receiver)),
+        (Some("jsonl"), None) => Ok(Format::Jsonl),
+        (Some("jsonl"), Some(_)) => Err("--target applies to RDB files, not to jsonl".into()),
+        (Some(other), _) => Err(format!("--format {other}: expected rdb or jsonl")),
+    }
+}
+
+/// Writes the snapshot as the server sends it.
+///
+/// # Errors
+/// Which side failed, and why. The target is not finished then.
+pub fn copy(
+    source: &mut Source,
+    target: Box<dyn Target>,
+    omissions: &mut Omissions,
+) -> Result<Copied, String> {
+    let (product, mut progress) = (source.product, Progress::begin("exporting", 0));
+    let copied = backup_store::copy(&mut source.remote, target, &mut |item, copied| {
+        product.check(item, omissions);
+        progress.tell(copied.keys, copied.bytes);
+    })?;
+    progress.end(copied.keys, copied.bytes);
+    Ok(copied)
+}
+
+fn convert(
+    source: &mut Source,
+    receiver: Receiver,
+    target: Box<dyn Target>,
+    omissions: &mut Omissions,
+) -> Result<Copied, String> {
+    let mut converter = None;
+    rewrite(
+        source,
+        target,
+        omissions,
+        |item, dialect, out, omissions| {
+            let open = converter.get_or_insert_with(|| Converter::new(receiver, dialect));
+            open.push(item, &mut |loss| match item {
+                Item::Entry(entry) => omissions.add_key(loss.reason(), entry.db, entry.key),
+                Item::Library(code) => omissions.add(loss.reason(), || first_line(code)),
+                _ => omissions.add(loss.reason(), String::new),
+            })?;
+            if open.writer().len() >= RDB_PART_BYTES {
+                *out = open.writer().take();
+            }
+            if *item == Item::End {
+                out.extend(converter.take().map_or(Vec::new(), Converter::finish));
+            }
+            Ok(())
+        },
+    )
+}
+
+/// The line of a library's code that names it.
+fn first_line(code: &[u8]) -> String {
+    let line = code.split(|byte| *byte == b'\n').next();
+    line.unwrap_or_default().escape_ascii().to_string()
+}
+
+fn write_jsonl(
+    source: &mut Source,
+    target: Box<dyn Target>,
+    omissions: &mut Omissions,
+) -> Result<Copied, String> {
+    let mut writer = JsonWriter::default();
+    rewrite(source, target, omissions, |item, dialect, out, _| {
+        writer.write(item, dialect, out)
+    })
+}
+
+/// Writes what `encode` appends for each item of the snapshot, [`Item::End`] included. Values that the reader cannot
+/// decode, such as those of modules, are omissions.
+fn rewrite(
+    source: &mut Source,
+    mut target: Box<dyn Target>,
+    omissions: &mut Omissions,
+    mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
+) -> Result<Copied, String> {
+    let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
+    let unwritable = |error: std::io::Error| format!("cannot be written: {error}");
+    let mut reader: FileReader<&mut RespClient> =
+        FileReader::new(&mut source.remote).map_err(damaged)?;
+    let (dialect, mut progress) = (reader.dialect(), Progress::begin("exporting", 0));
+    let (mut out, mut written) = (Vec::new(), Copied::default());
+    loop {
+        let item = reader.next_item().map_err(damaged)?;
+        source.product.check(&item, omissions);
+        match item {
+            Item::Entry(entry) => written.keys += u64::from(!entry.continues),
+            Item::LeftOut(left_out) => omissions.add_key(left_out.what, left_out.db, left_out.key),
+            _ => {}
+        }
+        encode(&item, dialect, &mut out, omissions)?;
+        if item == Item::End || out.len() >= RDB_PART_BYTES {
+            target.write_all(&out).map_err(unwritable)?;
+            written.bytes += out.len() as u64;
+            out.clear();
+        }
+        if item == Item::End {
+            target.finish().map_err(unwritable)?;
+            progress.end(written.keys, written.bytes);
+            return Ok(written);
+        }
+        progress.tell(written.keys, written.bytes);
+    }
+}

@@ -1,0 +1,295 @@
+//! `quorate import`: from files or a live server, into a running server or a new directory.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::backup_store::Metadata;
+use crate::config::Durability;
+use crate::embed::Node;
+use crate::rdb::{Entry, Item, LeftOut};
+use crate::resp_client::{Place, Url};
+
+use super::arguments::Arguments;
+use super::bookmark::Bookmark;
+use super::filter::Filter;
+use super::input::{Input, open_all};
+use super::loader::Loader;
+use super::pieces::{Piece, each_piece};
+use super::progress::Progress;
+use super::replay::Replay;
+use super::scan;
+use super::servers::Servers;
+use super::status::{ALLOW_PARTIAL, Failure, Omissions};
+use super::survey::Survey;
+
+const USAGE: &str = "\
+usage: quorate import SOURCE --to HOST:PORT     into a running server or cluster
+       quorate import SOURCE --dir DIRECTORY    into a new data directory
+
+SOURCE is one of:
+  FILE             RDB, AOF or JSON lines, plain, gzip or zstd; - for standard input; s3://bucket/file
+  appendonlydir    a multi-part AOF: its folder or its manifest
+  redis://HOST     a live server or Redis Cluster, copied with SCAN and DUMP; not a point-in-time copy
+
+Each key replaces the one of its name; other keys are not touched. An AOF counts as the state it leads to.
+  --db N           only this database; may be repeated
+  --match PATTERN  only keys that match
+  --restart        do not resume an interrupted import
+  --flush          if the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those databases,
+                   within --db and --match";
+
+/// How long the target may be silent: a large value takes its time.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The auxiliary fields of an RDB file: name and value.
+pub type AuxFields = [(Vec<u8>, Vec<u8>)];
+
+/// Runs on the node of a new directory after the keys have arrived, before its checkpoint.
+pub type Finish<'f> = dyn Fn(&Node, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
+
+pub fn run(args: &[String]) -> Result<(), Failure> {
+    let flags = ["--restart", "--flush", "--source-tls"];
+    let values = ["--to", "--dir", "--db", "--match"];
+    let arguments = Arguments::read(args, 1, &flags, &values, USAGE)?;
+    let path = Path::new(&arguments.words[0]);
+    match (arguments.value("--to"), arguments.value("--dir")) {
+        (Some(to), None) => {
+            let target = arguments.place(to)?;
+            let (mut source, filter) = Source::open(&arguments, path)?;
+            mention_users(source.aux());
+            source
+                .load(&arguments, filter, &target)?
+                .conclude(&arguments)
+        }
+        (None, Some(directory)) => into_directory(&arguments, path, directory, &|_, aux, _| {
+            mention_users(aux);
+            Ok(())
+        }),
+        _ => Err(format!("exactly one of --to and --dir is required\n\n{USAGE}").into()),
+    }
+}
+
+fn mention_users(aux: &AuxFields) {
+    if !Metadata::from_fields(aux).users.is_empty() {
+        eprintln!("this backup also has users and settings, which only `quorate restore` applies");
+    }
+}
+
+/// Starts a node on a new directory, loads the source into it, and stops it.
+///
+/// # Errors
+/// After a [`Failure::Error`] no data is left in the directory.
+pub fn into_directory(
+    arguments: &Arguments,
+    source: &Path,
+    directory: &str,
+    finish: &Finish<'_>,
+) -> Result<(), Failure> {
+    let named = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
+    let path = Path::new(directory);
+    if directory.is_empty() {
+        return Err("--dir is empty".into());
+    }
+    let has_existed = path.exists();
+    if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
+        let text =
+            "it is not empty: name a new directory, or import into the running node with --to";
+        return Err(named(&text).into());
+    }
+    let (mut source, filter) = Source::open(arguments, source)?;
+    // The path of a Unix socket must be short, and only this user may connect.
+    let private = tempfile::Builder::new()
+        .permissions(PermissionsExt::from_mode(0o700))
+        .tempdir();
+    let private = private.map_err(|error| format!("cannot create a temporary folder: {error}"))?;
+    let socket = private.path().join("socket").to_string_lossy().into_owned();
+    fs::create_dir_all(path).map_err(|error| named(&error))?;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let node = Node::builder().dir(path).durability(Durability::Low);
+    let node = node.cores(cores.saturating_sub(1).max(1));
+    let node = node.setting("unixsocket", &socket).start();
+    let node = node.map_err(|error| named(&error))?;
+    let load = || {
+        node.ready().wait().map_err(|error| named(&error))?;
+        let mut omissions = source.load(arguments, filter, &Place::parse(&socket)?)?;
+        finish(&node, source.aux(), &mut omissions)?;
+        // With a checkpoint, the first start has no log to replay.
+        let saved = node.execute(["SAVE"]).wait();
+        saved.map(|_| omissions).map_err(|error| named(&error))
+    };
+    let loaded = load();
+    let stopped = node.stop().wait().map_err(|error| named(&error));
+    if loaded.is_err() {
+        clear(path, has_existed);
+    }
+    let omissions = loaded?;
+    stopped?;
+    println!("start a node with it: quorate --dir {directory}");
+    omissions.conclude(arguments)
+}
+
+/// Removes what a failed import has written. A directory that the user made stays, with its owner and mode.
+fn clear(directory: &Path, keeps_directory: bool) {
+    for item in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
+    }
+    if !keeps_directory {
+        let _ = fs::remove_dir(directory);
+    }
+}
+
+/// A source that was checked as far as possible. Nothing has been written yet.
+enum Source {
+    Files(Vec<Input>, Box<Survey>),
+    Live(Servers),
+}
+
+impl Source {
+    fn open(arguments: &Arguments, path: &Path) -> Result<(Source, Filter), String> {
+        let mut filter = Filter::of(arguments)?;
+        let text = path.to_str().unwrap_or_default();
+        if let Some(url) = Url::parse(text)? {
+            let mut server = text;
+            if let Some(db) = url.db {
+                if arguments.has("--db") {
+                    return Err("name the database in the URL or with --db, not both".into());
+                }
+                filter.add_database(db);
+                server = text.rsplit_once('/').map_or(text, |(server, _)| server);
+            }
+            return Ok((
+                Source::Live(Servers::connect(&arguments.source(server)?)?),
+                filter,
+            ));
+        }
+        let is_address = !path.exists() && !text.contains('/') && Place::parse(text).is_ok();
+        if is_address {
+            return Err(format!("{text}: no such file; a server is redis://{text}"));
+        }
+        let inputs = open_all(path)?;
+        let survey = Survey::of(&inputs)?;
+        match &survey.truncation {
+            Some(truncation) if !arguments.has(ALLOW_PARTIAL) => Err(format!(
+                "{truncation}; nothing was imported. {ALLOW_PARTIAL} imports what precedes it"
+            )),
+            _ => Ok((Source::Files(inputs, Box::new(survey)), filter)),
+        }
+    }
+
+    fn aux(&self) -> &AuxFields {
+        match self {
+            Source::Files(_, survey) => &survey.aux,
+            Source::Live(_) => &[],
+        }
+    }
+
+    fn load(
+        &mut self,
+        arguments: &Arguments,
+        filter: Filter,
+        target: &Place,
+    ) -> Result<Omissions, String> {
+        let mut loader = Loader::new(target.connect(TIMEOUT)?, filter)?;
+        let (inputs, survey) = match self {
+            Source::Live(servers) => {
+                scan::copy(servers, &mut loader)?;
+                return loader.finish();
+            }
+            Source::Files(inputs, survey) => (inputs, survey),
+        };
+        let bookmark = Bookmark::of(&inputs[0], &target.to_string(), arguments);
+        let bookmark = bookmark.filter(|_| !survey.has_commands && arguments.has("--to"));
+        let resume_at = match &bookmark {
+            Some(bookmark) if !arguments.has("--restart") => {
+                bookmark.resume_at(&inputs[0], &mut loader)?
+            }
+            _ => 0,
+        };
+        for (db, is_flushed) in (0..).zip(survey.flushed) {
+            if is_flushed && arguments.has("--flush") {
+                loader.flush(db)?;
+            }
+        }
+        let loaded = load_files(inputs, survey, &mut loader, bookmark.as_ref(), resume_at);
+        match (loaded.and_then(|()| loader.finish()), bookmark) {
+            (Ok(omissions), bookmark) => {
+                bookmark.inspect(Bookmark::remove);
+                Ok(omissions)
+            }
+            (Err(why), Some(bookmark)) => {
+                bookmark.write(loader.pipeline.confirmed);
+                Err(format!(
+                    "{why}\ninterrupted: the same command goes on where it was"
+                ))
+            }
+            (Err(why), None) => Err(format!("{why}\ninterrupted: it is safe to import again")),
+        }
+    }
+}
+
+/// Keys that no command touches go straight to the target. The others wait for the replay.
+fn load_files(
+    inputs: &[Input],
+    survey: &Survey,
+    loader: &mut Loader,
+    bookmark: Option<&Bookmark>,
+    resume_at: u64,
+) -> Result<(), String> {
+    let mut replay = Replay::new()?;
+    let mut progress = Progress::begin("importing", survey.bytes);
+    let (mut pieces, mut before, mut confirmed) = (0u64, 0, 0);
+    for input in inputs {
+        replay.begin_file();
+        before += each_piece(input, &mut |piece, at| {
+            pieces += u64::from(piece.is_counted());
+            progress.tell(pieces, before + at);
+            if let Some(bookmark) = bookmark
+                && loader.pipeline.confirmed != confirmed
+            {
+                confirmed = loader.pipeline.confirmed;
+                bookmark.write(confirmed);
+            }
+            match piece {
+                Piece::Item(Item::Entry(entry), dialect) => {
+                    if !entry.continues {
+                        loader.pipeline.done_with(before + at);
+                    }
+                    if survey.is_replayed(entry.db, entry.key) {
+                        replay.entry(&entry, dialect)?;
+                    } else if let Some(db) = survey.destination(entry.db)
+                        && (before + at >= resume_at || entry.is_cut || entry.continues)
+                    {
+                        loader.entry(&Entry { db, ..entry }, dialect)?;
+                    }
+                }
+                Piece::Item(Item::Library(code), _) if survey.has_commands => {
+                    replay.library(code, loader)
+                }
+                Piece::Item(Item::Library(code), _) => loader.library(code)?,
+                Piece::Item(Item::LeftOut(left_out), _) => {
+                    if let Some(db) = survey.destination(left_out.db) {
+                        loader.left_out(&LeftOut { db, ..left_out })?;
+                    }
+                }
+                Piece::Item(Item::About(..) | Item::End, _) | Piece::NoChecksum => {}
+                Piece::NoFormat => eprintln!(
+                    "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
+                     wrote it, it has no field expiries, consumer groups or functions."
+                ),
+                Piece::Command(args) => replay.command(args, loader),
+                Piece::Truncated(how) => {
+                    let example = || format!("{input}, byte {at}: {how}");
+                    loader
+                        .omissions()
+                        .add("the rest of a truncated file", example);
+                }
+            }
+            Ok(())
+        })?;
+    }
+    replay.finish(loader)?;
+    progress.end(loader.keys, survey.bytes);
+    Ok(())
+}

@@ -1,0 +1,148 @@
+//! The files that a tool reads: local or in a bucket, a pipe, compressed or not.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Cursor, IsTerminal, Read, Seek};
+use std::path::{Path, PathBuf};
+
+use flate2::read::MultiGzDecoder;
+
+use crate::backup_store;
+
+use super::manifest;
+
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
+
+/// A zstd file may begin with a skippable frame, as `pzstd` writes them. Its first byte varies.
+const ZSTD_SKIPPABLE_MAGIC: &[u8] = &[0x2a, 0x4d, 0x18];
+
+/// The largest window that `zstd --long` writes: 2 GiB.
+const ZSTD_WINDOW_LOG_MAX: u32 = 31;
+
+/// A file that can be read more than once, with the same content each time.
+pub struct Input {
+    path: PathBuf,
+    /// The open file and its length at that time: a server may still append to an AOF. `None` in a bucket.
+    local: Option<(File, u64)>,
+    is_copy: bool,
+    /// Only an AOF that a manifest names is valid without content.
+    pub may_be_empty: bool,
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.path == Path::new("-") {
+            true => f.write_str("standard input"),
+            false => self.path.display().fmt(f),
+        }
+    }
+}
+
+/// The files that a path stands for, in order: itself, or those of a multi-part AOF.
+///
+/// # Errors
+/// A file is missing, or the manifest is invalid.
+pub fn open_all(path: &Path) -> Result<Vec<Input>, String> {
+    let Some(manifest) = manifest::find(path)? else {
+        return Ok(vec![Input::open(path)?]);
+    };
+    let open = |path: &PathBuf| {
+        Ok(Input {
+            may_be_empty: path.extension().is_none_or(|end| end != "rdb"),
+            ..Input::open(path)?
+        })
+    };
+    manifest::files(&manifest)?.iter().map(open).collect()
+}
+
+impl Input {
+    fn open(path: &Path) -> Result<Input, String> {
+        let mut input = Input {
+            path: path.into(),
+            local: None,
+            is_copy: false,
+            may_be_empty: false,
+        };
+        if !backup_store::is_remote(path) {
+            input
+                .open_local()
+                .map_err(|error| format!("{input}: {error}"))?;
+        }
+        Ok(input)
+    }
+
+    fn open_local(&mut self) -> io::Result<()> {
+        let mut pipe: Box<dyn Read> = if self.path == Path::new("-") {
+            if io::stdin().is_terminal() {
+                return Err(io::Error::other("is a terminal"));
+            }
+            Box::new(io::stdin())
+        } else {
+            let file = File::open(&self.path)?;
+            let metadata = file.metadata()?;
+            if metadata.is_file() {
+                self.local = Some((file, metadata.len()));
+                return Ok(());
+            }
+            Box::new(file)
+        };
+        // It is checked to its end before anything is written, so it is read twice.
+        let copied = tempfile::tempfile().and_then(|mut file| {
+            let length = io::copy(&mut pipe, &mut file)?;
+            Ok((file, length))
+        });
+        let folder = std::env::temp_dir();
+        let failed = |error: io::Error| {
+            let folder = folder.display();
+            io::Error::other(format!("cannot buffer it in {folder} (TMPDIR): {error}"))
+        };
+        (self.local, self.is_copy) = (Some(copied.map_err(failed)?), true);
+        Ok(())
+    }
+
+    /// The path and metadata of a regular local file.
+    pub fn regular_file(&self) -> Option<(&Path, fs::Metadata)> {
+        let (file, _) = self.local.as_ref().filter(|_| !self.is_copy)?;
+        Some((&self.path, file.metadata().ok()?))
+    }
+
+    /// Reads from the start, decompressed.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn read(&self) -> Result<Box<dyn Read + '_>, String> {
+        let raw: Box<dyn Read> = match &self.local {
+            None => backup_store::open(&self.path)?,
+            Some((file, length)) => {
+                let mut file = file;
+                file.rewind().map_err(|error| error.to_string())?;
+                Box::new(file.take(*length))
+            }
+        };
+        decompress(raw).map_err(|error| error.to_string())
+    }
+}
+
+fn decompress<'r>(raw: Box<dyn Read + 'r>) -> io::Result<Box<dyn Read + 'r>> {
+    let (magic, whole) = peek(raw, ZSTD_MAGIC.len())?;
+    if magic.starts_with(GZIP_MAGIC) {
+        return Ok(Box::new(MultiGzDecoder::new(whole)));
+    }
+    if magic == ZSTD_MAGIC || magic.get(1..) == Some(ZSTD_SKIPPABLE_MAGIC) {
+        let mut decoder = zstd::Decoder::new(whole)?;
+        decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+        return Ok(Box::new(decoder));
+    }
+    Ok(Box::new(whole))
+}
+
+/// The first `count` bytes, or all if there are fewer, and a reader that still begins with them.
+///
+/// # Errors
+/// The reader's.
+pub fn peek<R: Read>(mut from: R, count: usize) -> io::Result<(Vec<u8>, impl Read + use<R>)> {
+    let mut head = Vec::new();
+    from.by_ref().take(count as u64).read_to_end(&mut head)?;
+    Ok((head.clone(), Cursor::new(head).chain(from)))
+}

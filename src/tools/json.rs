@@ -1,0 +1,338 @@
+//! Keys as lines of JSON. `json_read.rs` reads them back without loss; `docs/migration.md` has the format.
+
+use crate::rdb::{Dialect, Entry, Item, read_value};
+use crate::resp::format_double;
+use crate::value::{EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef};
+
+use super::loader::damaged;
+
+/// The first line says this, and thereby promises a last line with `"end"`.
+pub const FORMAT: u64 = 2;
+
+/// Writes a line for each key. What describes the file is added to its first and last line, so that every line
+/// of a file with keys has one.
+#[derive(Default)]
+pub struct JsonWriter {
+    /// Whether the last line still lacks its closing brace.
+    is_open: bool,
+    libraries: Vec<Vec<u8>>,
+}
+
+impl JsonWriter {
+    /// Appends what an item of an RDB file comes to. The output is complete after [`Item::End`].
+    ///
+    /// # Errors
+    /// A value is damaged.
+    pub fn write(
+        &mut self,
+        item: &Item<'_>,
+        dialect: Dialect,
+        out: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        match item {
+            Item::Entry(entry) => {
+                put(out, if self.is_open { "}\n{" } else { "{" });
+                write_entry(entry, dialect, out)?;
+                if !std::mem::replace(&mut self.is_open, true) {
+                    put(out, &format!(",\"format\":{FORMAT}"));
+                }
+            }
+            Item::Library(code) => self.libraries.push(code.to_vec()),
+            Item::End => {
+                if !self.is_open {
+                    put(out, &format!("{{\"format\":{FORMAT}"));
+                }
+                put(out, ",\"end\":{\"functions\":");
+                each(*b"[]", self.libraries.iter(), out, |code, out| {
+                    text(code, out)
+                });
+                put(out, "}}\n");
+            }
+            Item::About(..) | Item::LeftOut(_) => {}
+        }
+        Ok(())
+    }
+}
+
+fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), String> {
+    let value = read_value(entry.content, dialect, &EncodingLimits::default());
+    let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+    put(out, "\"db\":");
+    put(out, itoa::Buffer::new().format(entry.db));
+    put(out, ",\"key\":");
+    text(entry.key, out);
+    put(out, ",\"type\":");
+    text(value.type_name().as_bytes(), out);
+    if entry.expires_at_ms != 0 {
+        put(out, &format!(",\"expires_at_ms\":{}", entry.expires_at_ms));
+    }
+    if entry.continues {
+        put(out, ",\"continues\":true");
+    }
+    let is_binary = |name: &[u8]| std::str::from_utf8(name).is_err();
+    let escapes = match value.view() {
+        ValueRef::Hash(hash) => hash.iter().any(|(field, _)| is_binary(field)),
+        ValueRef::SortedSet(set) => set.iter().any(|(member, _)| is_binary(member)),
+        _ => false,
+    };
+    if escapes {
+        put(out, ",\"escaped\":true");
+    }
+    put(out, ",\"value\":");
+    write_value(&value, escapes, out);
+    Ok(())
+}
+
+fn put(out: &mut Vec<u8>, text: &str) {
+    out.extend_from_slice(text.as_bytes());
+}
+
+fn text(bytes: &[u8], out: &mut Vec<u8>) {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+    if bytes.iter().all(is_plain) {
+        out.push(b'"');
+        out.extend_from_slice(bytes);
+        return out.push(b'"');
+    }
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        put(out, "{\"hex\":\"");
+        bytes
+            .iter()
+            .for_each(|byte| put(out, &format!("{byte:02x}")));
+        return put(out, "\"}");
+    };
+    out.push(b'"');
+    for character in text.chars() {
+        match character {
+            '"' => put(out, "\\\""),
+            '\\' => put(out, "\\\\"),
+            '\n' => put(out, "\\n"),
+            '\0'..' ' | '\u{7f}' => put(out, &format!("\\u{:04x}", character as u32)),
+            _ => put(out, character.encode_utf8(&mut [0; 4])),
+        }
+    }
+    out.push(b'"');
+}
+
+/// A JSON member's name must be text, so a binary one is escaped. In a line that `escapes`, a backslash is too.
+fn name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
+    match std::str::from_utf8(bytes) {
+        Ok(name) if escapes => text(name.replace('\\', "\\\\").as_bytes(), out),
+        Ok(_) => text(bytes, out),
+        Err(_) => text(bytes.escape_ascii().to_string().as_bytes(), out),
+    }
+    out.push(b':');
+}
+
+/// Writes elements with commas between.
+fn each<T>(
+    brackets: [u8; 2],
+    items: impl Iterator<Item = T>,
+    out: &mut Vec<u8>,
+    mut write: impl FnMut(T, &mut Vec<u8>),
+) {
+    out.push(brackets[0]);
+    for (number, item) in items.enumerate() {
+        if number > 0 {
+            out.push(b',');
+        }
+        write(item, out);
+    }
+    out.push(brackets[1]);
+}
+
+fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
+    match value.view() {
+        ValueRef::String(string) => text(&string.as_bytes(), out),
+        ValueRef::List(list) => each(*b"[]", list.iter(), out, text),
+        ValueRef::Set(set) => each(*b"[]", set.iter(), out, |one, out| {
+            text(&one.to_bytes(), out)
+        }),
+        ValueRef::Hash(hash) => write_hash(hash, escapes, out),
+        ValueRef::SortedSet(set) => {
+            each(
+                *b"{}",
+                set.range(0, set.len()),
+                out,
+                |(member, score), out| {
+                    name(member, escapes, out);
+                    match score.is_finite() {
+                        true => put(out, &format_double(score)),
+                        false => put(out, &format!("\"{}\"", format_double(score))),
+                    }
+                },
+            );
+        }
+        ValueRef::Stream(stream) => write_stream(stream, out),
+        ValueRef::Custom(own) => {
+            let mut content = Vec::new();
+            own.write(&mut content);
+            put(
+                out,
+                &format!("{{\"version\":{},\"content\":", own.version()),
+            );
+            text(&content, out);
+            out.push(b'}');
+        }
+    }
+}
+
+fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
+    each(*b"{}", hash.iter(), out, |(field, value), out| {
+        name(field, escapes, out);
+        text(value, out);
+    });
+    if hash.next_expiry_ms().is_some() {
+        put(out, ",\"field_expires_at_ms\":");
+        let expiries = hash
+            .iter()
+            .filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?)));
+        each(*b"{}", expiries, out, |(field, at_ms), out| {
+            name(field, escapes, out);
+            put(out, &at_ms.to_string());
+        });
+    }
+}
+
+fn id(id: StreamId) -> String {
+    format!("\"{}-{}\"", id.ms, id.seq)
+}
+
+fn optional(number: Option<u64>) -> String {
+    number.map_or("null".into(), |number| number.to_string())
+}
+
+fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
+    let entries = stream.range(StreamId::MIN, StreamId::MAX);
+    each(*b"[]", entries, out, |entry, out| {
+        put(
+            out,
+            &format!("{{\"id\":\"{}-{}\",\"fields\":", entry.id.ms, entry.id.seq),
+        );
+        // A name may stand there twice.
+        each(*b"[]", entry.fields(), out, |(field, value), out| {
+            each(*b"[]", [field, value].into_iter(), out, text);
+        });
+        out.push(b'}');
+    });
+    let (last, deleted) = (id(stream.last_id()), id(stream.max_deleted_id()));
+    put(
+        out,
+        &format!(r#","stream":{{"last_id":{last},"max_deleted_id":{deleted}"#),
+    );
+    put(
+        out,
+        &format!(r#","entries_added":{},"groups":"#, stream.entries_added()),
+    );
+    each(*b"[]", stream.groups(), out, |(name, group), out| {
+        write_group(name, group, out)
+    });
+    if let Some(idempotency) = stream.idempotency() {
+        write_idempotency(idempotency, out);
+    }
+    out.push(b'}');
+}
+
+fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
+    put(out, r#"{"name":"#);
+    text(name, out);
+    let (last, read) = (id(group.last_id), optional(group.entries_read));
+    put(
+        out,
+        &format!(r#","last_id":{last},"entries_read":{read},"consumers":"#),
+    );
+    each(*b"[]", group.consumers(), out, |consumer, out| {
+        put(out, r#"{"name":"#);
+        text(&consumer.name, out);
+        let (seen, active) = (consumer.seen_ms, optional(consumer.active_ms));
+        put(
+            out,
+            &format!(r#","seen_ms":{seen},"active_ms":{active},"pending":"#),
+        );
+        each(
+            *b"[]",
+            group.pending_with(consumer, StreamId::MIN),
+            out,
+            |entry, out| {
+                let (id, at, count) = (id(entry.id), entry.delivered_ms, entry.deliveries);
+                put(
+                    out,
+                    &format!(r#"{{"id":{id},"delivered_ms":{at},"deliveries":{count}}}"#),
+                );
+            },
+        );
+        out.push(b'}');
+    });
+    put(out, r#","released":"#);
+    let released = group.released().filter_map(|id| group.pending_at(id));
+    each(*b"[]", released, out, |entry, out| {
+        put(
+            out,
+            &format!(
+                r#"{{"id":{},"deliveries":{}}}"#,
+                id(entry.id),
+                entry.deliveries
+            ),
+        );
+    });
+    out.push(b'}');
+}
+
+fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
+    let (window, added, duplicates) = (
+        idempotency.window(),
+        idempotency.added,
+        idempotency.duplicates,
+    );
+    let (duration, max) = (window.duration_s, window.messages_max);
+    put(
+        out,
+        &format!(r#","idempotency":{{"duration_s":{duration},"messages_max":{max}"#),
+    );
+    put(
+        out,
+        &format!(r#","added":{added},"duplicates":{duplicates},"messages":"#),
+    );
+    let producers = idempotency.producers();
+    let messages =
+        producers.flat_map(|(producer, queue)| queue.map(move |message| (producer, message)));
+    each(*b"[]", messages, out, |(producer, (iid, entry)), out| {
+        put(out, r#"{"producer":"#);
+        text(producer, out);
+        put(out, r#","iid":"#);
+        text(iid, out);
+        put(out, &format!(r#","id":{}}}"#, id(entry)));
+    });
+    out.push(b'}');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_shown() {
+        let line = |key: &[u8], content: &[u8]| {
+            let entry = Entry {
+                db: 3,
+                key,
+                expires_at_ms: 7,
+                content,
+                continues: false,
+                is_cut: false,
+            };
+            let (mut writer, mut out) = (JsonWriter::default(), Vec::new());
+            writer.write(&Item::Entry(entry), Dialect::Redis, &mut out)?;
+            writer
+                .write(&Item::End, Dialect::Redis, &mut out)
+                .map(|()| out)
+        };
+        assert_eq!(
+            line(b"a\"\n", b"\x04\x02\x01f\x01\xff\x02\xc3\xa4\xc0\x05").unwrap(),
+            "{\"db\":3,\"key\":\"a\\\"\\n\",\"type\":\"hash\",\"expires_at_ms\":7,\
+             \"value\":{\"f\":{\"hex\":\"ff\"},\"\u{e4}\":\"5\"},\"format\":2,\"end\":{\"functions\":[]}}\n"
+                .as_bytes()
+        );
+        assert!(line(b"a", b"\x04\x05").is_err());
+    }
+}

@@ -1,0 +1,376 @@
+//! Reads the JSON lines that `json.rs` writes, as the items of an RDB file.
+
+use std::io::{BufRead, BufReader, Read};
+
+use serde_json::Value as Json;
+
+use crate::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
+use crate::rdb::{Dialect, Entry, Form, Item, write_value};
+use crate::resp::parse_double;
+use crate::value::{
+    Custom, EncodingLimits, Group, Hash, Idempotency, IdempotencyWindow, Kind, List, Set,
+    SortedSet, Stream, StreamId, Text, Value,
+};
+
+use super::json::FORMAT;
+use super::pieces::{Each, Piece};
+
+/// What a line with a key may have. Anything else would be dropped silently, so it is an error.
+const MEMBERS: [&str; 11] = [
+    "db",
+    "key",
+    "type",
+    "value",
+    "expires_at_ms",
+    "continues",
+    "escaped",
+    "field_expires_at_ms",
+    "stream",
+    "format",
+    "end",
+];
+
+/// What the reader puts into `"escaped"` of a line with such names; see [`legacy_name`].
+const LEGACY_ESCAPES: &str = "legacy";
+
+/// Calls `each` with the keys and function libraries of a file. Returns its length.
+///
+/// # Errors
+/// A line is invalid, with its number; or those of `each`.
+pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
+    let mut file = BufReader::with_capacity(1 << 20, file);
+    let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);
+    let (mut awaits_end, mut is_empty, mut has_format) = (false, true, false);
+    for number in 1u64.. {
+        bytes.clear();
+        let length = file
+            .read_until(b'\n', &mut bytes)
+            .map_err(|error| error.to_string())?;
+        if length == 0 {
+            break;
+        }
+        let at = position;
+        position += length as u64;
+        let text = bytes
+            .strip_prefix(b"\xEF\xBB\xBF")
+            .unwrap_or(&bytes)
+            .trim_ascii();
+        if text.is_empty() {
+            continue;
+        }
+        is_empty = false;
+        let invalid = |why: &dyn std::fmt::Display| format!("line {number}, at byte {at}: {why}");
+        let mut line: Json = match serde_json::from_slice(text) {
+            Ok(line) => line,
+            Err(error) if error.is_eof() && !bytes.ends_with(b"\n") => {
+                return each(Piece::Truncated("it ends inside a line"), at).map(|()| at);
+            }
+            Err(error) => return Err(invalid(&error)),
+        };
+        if let Some(format) = line.get("format") {
+            if *format != FORMAT {
+                return Err(invalid(&format!(
+                    "format {format} is unknown: use a newer quorate"
+                )));
+            }
+            if awaits_end {
+                return Err(invalid(&"another export begins before this one has ended"));
+            }
+            (awaits_end, has_format) = (true, true);
+        }
+        if !has_format && has_legacy_escapes(&line) {
+            line["escaped"] = Json::from(LEGACY_ESCAPES);
+        }
+        let end = line.get("end");
+        if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
+            let key = Key::read(&line, &previous).map_err(|why| invalid(&why))?;
+            each(Piece::Item(Item::Entry(key.entry()), Dialect::Redis), at)?;
+            previous = Some(key);
+        }
+        if let Some(end) = end {
+            let libraries =
+                list(&end["functions"], bytes_of).ok_or_else(|| invalid(&"invalid \"end\""))?;
+            for code in libraries {
+                each(Piece::Item(Item::Library(&code), Dialect::Redis), at)?;
+            }
+            awaits_end = !bytes.ends_with(b"\n");
+        }
+    }
+    if is_empty {
+        return Err(format!("it is empty: it ends at byte {position}"));
+    }
+    if !has_format {
+        each(Piece::NoFormat, position)?;
+    }
+    if awaits_end {
+        each(
+            Piece::Truncated("the last line, with \"end\" and a newline, is missing"),
+            position,
+        )?;
+    }
+    Ok(position)
+}
+
+/// A line's key, with its value in RDB form.
+struct Key {
+    db: u64,
+    name: Vec<u8>,
+    expires_at_ms: u64,
+    content: Vec<u8>,
+    continues: bool,
+}
+
+impl Key {
+    fn read(line: &Json, previous: &Option<Key>) -> Result<Key, String> {
+        let invalid = |member: &str| format!("\"{member}\" is missing or invalid");
+        let mut members = line.as_object().ok_or("expected an object")?.keys();
+        if let Some(unknown) = members.find(|member| !MEMBERS.contains(&member.as_str())) {
+            return Err(format!("unknown member \"{unknown}\""));
+        }
+        let name = bytes_of(&line["key"]).ok_or_else(|| invalid("key"))?;
+        let db = optional(&line["db"], Json::as_u64).ok_or_else(|| invalid("db"))?;
+        let expiry =
+            optional(&line["expires_at_ms"], deadline).ok_or_else(|| invalid("expires_at_ms"))?;
+        let kind = line["type"].as_str().ok_or_else(|| invalid("type"))?;
+        let value = value(kind, line).filter(|value| !value.is_empty_collection());
+        let value = value.ok_or_else(|| format!("invalid value for the type \"{kind}\""))?;
+        let mut key = Key {
+            db: db.unwrap_or(0),
+            name,
+            expires_at_ms: expiry.unwrap_or(0),
+            content: Vec::new(),
+            continues: line["continues"] == true,
+        };
+        write_value(value.view(), Form::Exact, &mut key.content);
+        let is_continued = |before: &Key| (before.db, &before.name) == (key.db, &key.name);
+        let is_divisible = ["list", "set", "hash", "zset"].contains(&kind);
+        match !key.continues || is_divisible && previous.as_ref().is_some_and(is_continued) {
+            true => Ok(key),
+            false => Err("it continues a key that the line before does not have".into()),
+        }
+    }
+
+    fn entry(&self) -> Entry<'_> {
+        Entry {
+            db: self.db,
+            key: &self.name,
+            expires_at_ms: self.expires_at_ms,
+            content: &self.content,
+            continues: self.continues,
+            is_cut: false,
+        }
+    }
+}
+
+/// `None`, here and below: the JSON is invalid. `Some(None)`: the member is absent.
+fn optional<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Option<T>> {
+    match json {
+        Json::Null => Some(None),
+        _ => read(json).map(Some),
+    }
+}
+
+fn list<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Vec<T>> {
+    json.as_array()?.iter().map(read).collect()
+}
+
+fn deadline(json: &Json) -> Option<u64> {
+    json.as_u64()
+        .filter(|at_ms| (1..=EXPIRY_MS_MAX).contains(at_ms))
+}
+
+fn hex_byte(digits: &[u8]) -> Option<u8> {
+    let digit = |at: usize| char::from(*digits.get(at)?).to_digit(16);
+    Some((digit(0)? * 16 + digit(1)?) as u8)
+}
+
+fn bytes_of(json: &Json) -> Option<Vec<u8>> {
+    match json {
+        Json::String(text) => Some(text.clone().into_bytes()),
+        _ => json["hex"]
+            .as_str()?
+            .as_bytes()
+            .chunks(2)
+            .map(hex_byte)
+            .collect(),
+    }
+}
+
+/// Release 1286908 escaped names that are not UTF-8 without saying so, and left all others as they are.
+fn legacy_name(name: &str) -> Option<Vec<u8>> {
+    let bytes = unescape(name)?;
+    (std::str::from_utf8(&bytes).is_err() && bytes.escape_ascii().to_string() == name)
+        .then_some(bytes)
+}
+
+fn has_legacy_escapes(line: &Json) -> bool {
+    let mut names = line["value"]
+        .as_object()
+        .into_iter()
+        .flat_map(|value| value.keys());
+    line.get("escaped").is_none() && names.any(|name| legacy_name(name).is_some())
+}
+
+/// The name of a field or member.
+fn name_of(name: &str, line: &Json) -> Option<Vec<u8>> {
+    match &line["escaped"] {
+        Json::Bool(true) => unescape(name),
+        escaped if *escaped == LEGACY_ESCAPES => legacy_name(name).or(Some(name.into())),
+        _ => Some(name.into()),
+    }
+}
+
+fn unescape(name: &str) -> Option<Vec<u8>> {
+    let (mut bytes, mut rest) = (Vec::new(), name.as_bytes());
+    while let Some((&byte, after)) = rest.split_first() {
+        let (byte, length) = match (byte, after.first()) {
+            (b'\\', Some(b'x')) => (hex_byte(&after[1..])?, 4),
+            (b'\\', Some(b'n')) => (b'\n', 2),
+            (b'\\', Some(b'r')) => (b'\r', 2),
+            (b'\\', Some(b't')) => (b'\t', 2),
+            (b'\\', next) => (*next?, 2),
+            _ => (byte, 1),
+        };
+        bytes.push(byte);
+        rest = &rest[length..];
+    }
+    Some(bytes)
+}
+
+fn value(kind: &str, line: &Json) -> Option<Value> {
+    let (json, limits) = (&line["value"], &EncodingLimits::default());
+    Some(match kind {
+        "string" => Text::value(&bytes_of(json)?).into_value(),
+        "list" => {
+            let mut elements = List::default();
+            list(json, bytes_of)?
+                .iter()
+                .for_each(|element| elements.push_back(element));
+            elements.into_value()
+        }
+        "set" => {
+            let members = list(json, bytes_of)?;
+            let mut set = Set::expecting(1, members.first()?, limits);
+            for member in members {
+                set.insert(&member, limits);
+            }
+            set.into_value()
+        }
+        "hash" => {
+            let mut hash = Hash::default();
+            for (field, value) in json.as_object()? {
+                hash.insert(&name_of(field, line)?, &bytes_of(value)?, limits);
+            }
+            if let Some(expiries) = line.get("field_expires_at_ms") {
+                for (field, at_ms) in expiries.as_object()? {
+                    hash.set_expiry(&name_of(field, line)?, Some(deadline(at_ms)?));
+                }
+            }
+            hash.into_value()
+        }
+        "zset" => {
+            let mut set = SortedSet::default();
+            for (member, score) in json.as_object()? {
+                let score = score
+                    .as_f64()
+                    .or_else(|| parse_double(score.as_str()?.as_bytes()));
+                set.insert(
+                    &name_of(member, line)?,
+                    score.filter(|score| !score.is_nan())?,
+                    limits,
+                );
+            }
+            set.into_value()
+        }
+        "stream" => stream(json, line.get("stream"), limits)?.into_value(),
+        _ => {
+            let version = u32::try_from(json["version"].as_u64()?).ok()?;
+            Custom::read(kind.as_bytes(), version, &bytes_of(&json["content"])?)
+                .ok()?
+                .into_value()
+        }
+    })
+}
+
+/// `MS-SEQ`.
+pub fn parse_id(text: &str) -> Option<StreamId> {
+    let (ms, seq) = text.split_once('-')?;
+    Some(StreamId {
+        ms: ms.parse().ok()?,
+        seq: seq.parse().ok()?,
+    })
+}
+
+fn id(json: &Json) -> Option<StreamId> {
+    parse_id(json.as_str()?)
+}
+
+fn stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Option<Stream> {
+    let mut stream = Stream::new(limits);
+    for entry in entries.as_array()? {
+        let id = id(&entry["id"]).filter(|id| *id > stream.last_id())?;
+        let pair = |pair: &Json| <[Vec<u8>; 2]>::try_from(list(pair, bytes_of)?).ok();
+        let fields = list(&entry["fields"], pair).filter(|fields| !fields.is_empty())?;
+        stream.append(
+            id,
+            fields.iter().map(|[name, value]| (&name[..], &value[..])),
+            limits,
+        );
+    }
+    let Some(state) = state else {
+        return Some(stream);
+    };
+    let last_id = id(&state["last_id"]).filter(|id| *id >= stream.last_id())?;
+    let added = state["entries_added"]
+        .as_u64()
+        .filter(|added| *added >= stream.len() as u64)?;
+    stream.set_ids(last_id, Some(id(&state["max_deleted_id"])?), Some(added));
+    for json in state["groups"].as_array()? {
+        let name = bytes_of(&json["name"]).filter(|name| stream.group(name).is_none())?;
+        stream.put_group(&name, group(json)?);
+    }
+    if let Some(json) = state.get("idempotency") {
+        stream.set_idempotency(idempotency(json)?);
+    }
+    Some(stream)
+}
+
+fn group(json: &Json) -> Option<Group> {
+    let entries_read = optional(&json["entries_read"], Json::as_u64)?;
+    let mut group = Group::new(id(&json["last_id"])?, entries_read);
+    for consumer in json["consumers"].as_array()? {
+        let (name, seen_ms) = (bytes_of(&consumer["name"])?, consumer["seen_ms"].as_u64()?);
+        group.see(&name, seen_ms);
+        for entry in consumer["pending"].as_array()? {
+            let (delivered_ms, deliveries) = (
+                entry["delivered_ms"].as_u64()?,
+                entry["deliveries"].as_u64()?,
+            );
+            group.give(&name, id(&entry["id"])?, delivered_ms, deliveries, seen_ms);
+        }
+        group.set_active(&name, optional(&consumer["active_ms"], Json::as_u64)?);
+    }
+    for entry in json["released"].as_array()? {
+        group.release(id(&entry["id"])?, entry["deliveries"].as_u64()?);
+    }
+    Some(group)
+}
+
+fn idempotency(json: &Json) -> Option<Idempotency> {
+    let setting = |name: &str, max: u32| {
+        u32::try_from(json[name].as_u64()?)
+            .ok()
+            .filter(|value| (1..=max).contains(value))
+    };
+    let mut idempotency = Idempotency::new(IdempotencyWindow {
+        duration_s: setting("duration_s", STREAM_IDMP_DURATION_S_MAX)?,
+        messages_max: setting("messages_max", STREAM_IDMP_MESSAGES_MAX)?,
+    });
+    for message in json["messages"].as_array()? {
+        let producer = bytes_of(&message["producer"]).filter(|name| !name.is_empty())?;
+        idempotency.record(&producer, &bytes_of(&message["iid"])?, id(&message["id"])?);
+    }
+    idempotency.added = json["added"].as_u64()?;
+    idempotency.duplicates = json["duplicates"].as_u64()?;
+    Some(idempotency)
+}

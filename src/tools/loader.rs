@@ -1,0 +1,280 @@
+//! Writes keys and function libraries to the target of an import, whatever their source.
+//!
+//! A key replaces the one of its name, so loading the same data twice changes nothing.
+
+use crate::clock;
+use crate::limits::RDB_PART_BYTES;
+use crate::rdb::{Dialect, Entry, Form, LeftOut, read_value, seal, version_for, write_value};
+use crate::replicaof::append;
+use crate::resp_client::{Answer, RespClient};
+use crate::value::{EncodingLimits, Value, ValueRef};
+
+use super::filter::Filter;
+use super::pipeline::Pipeline;
+use super::servers::info_field;
+use super::status::{Omissions, show_key};
+
+/// RDB type of a string.
+const STRING: u8 = 0;
+
+pub struct Loader {
+    pub pipeline: Pipeline,
+    pub filter: Filter,
+    /// Keys sent so far.
+    pub keys: u64,
+    expired: u64,
+    filtered: u64,
+    /// Whether the first part of the current key was sent.
+    is_taken: bool,
+    evicted_before: Option<u64>,
+    payload: Vec<u8>,
+}
+
+impl Loader {
+    /// # Errors
+    /// The connection's.
+    pub fn new(remote: RespClient, filter: Filter) -> Result<Loader, String> {
+        let mut pipeline = Pipeline::new(remote);
+        Ok(Loader {
+            evicted_before: evicted_keys(&mut pipeline)?,
+            pipeline,
+            filter,
+            keys: 0,
+            expired: 0,
+            filtered: 0,
+            is_taken: false,
+            payload: Vec::new(),
+        })
+    }
+
+    pub fn omissions(&mut self) -> &mut Omissions {
+        &mut self.pipeline.omissions
+    }
+
+    /// Whether a key is to be written. If so, its database is selected.
+    fn admit(&mut self, db: u64, key: &[u8], expires_at_ms: u64) -> Result<bool, String> {
+        if !self.filter.wants(db, key)? {
+            self.filtered += 1;
+        } else if expires_at_ms != 0 && expires_at_ms <= clock::now_ms() {
+            self.expired += 1;
+        } else if self.pipeline.select(db)? {
+            self.keys += 1;
+            return Ok(true);
+        } else {
+            let reason = format!("key of database {db}, which the target does not have");
+            self.omissions().add_key(&reason, db, key);
+        }
+        Ok(false)
+    }
+
+    /// Takes a key in RDB form, or the next part of one.
+    ///
+    /// # Errors
+    /// The value is damaged, or the pipeline's.
+    pub fn entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+        if !entry.continues {
+            self.is_taken = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
+        }
+        if !self.is_taken {
+            return Ok(());
+        }
+        // It must not expire between two parts.
+        let at_ms = if entry.is_cut { 0 } else { entry.expires_at_ms };
+        let value = || {
+            let value = read_value(entry.content, dialect, &EncodingLimits::default());
+            value.ok_or_else(|| damaged(entry.db, entry.key))
+        };
+        if entry.continues {
+            return self.append(entry.key, at_ms, &value()?);
+        }
+        // A short string needs no decoding: its first byte is its length.
+        if let [STRING, length @ ..64, text @ ..] = entry.content
+            && usize::from(*length) == text.len()
+        {
+            return self.set(entry.key, at_ms, text);
+        }
+        if entry.content.first() == Some(&STRING)
+            && let Value::String(text) = value()?
+        {
+            return self.set(entry.key, at_ms, &text.as_bytes());
+        }
+        self.payload.clear();
+        self.payload.extend_from_slice(entry.content);
+        self.restore(entry.key, at_ms, dialect)
+    }
+
+    /// Takes a whole key.
+    ///
+    /// # Errors
+    /// The pipeline's.
+    pub fn value(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        at_ms: u64,
+        value: ValueRef<'_>,
+    ) -> Result<(), String> {
+        if !self.admit(db, key, at_ms)? {
+            return Ok(());
+        }
+        if let ValueRef::String(string) = value {
+            return self.set(key, at_ms, &string.as_bytes());
+        }
+        self.payload.clear();
+        write_value(value, Form::Exact, &mut self.payload);
+        let is_divisible = !matches!(value, ValueRef::Stream(_) | ValueRef::Custom(_));
+        if is_divisible && self.payload.len() > RDB_PART_BYTES {
+            self.payload = Vec::new();
+            self.pipeline.push(&[b"UNLINK", key])?;
+            return self.append(key, at_ms, &value.to_value());
+        }
+        self.restore(key, at_ms, Dialect::Redis)
+    }
+
+    /// Most keys are strings, and `SET` is cheaper than `RESTORE`.
+    fn set(&mut self, key: &[u8], at_ms: u64, text: &[u8]) -> Result<(), String> {
+        let mut digits = itoa::Buffer::new();
+        match at_ms {
+            0 => self.pipeline.push(&[b"SET", key, text]),
+            _ => self
+                .pipeline
+                .push(&[b"SET", key, text, b"PXAT", digits.format(at_ms).as_bytes()]),
+        }
+    }
+
+    /// Sends the value that is in `self.payload`.
+    fn restore(&mut self, key: &[u8], at_ms: u64, dialect: Dialect) -> Result<(), String> {
+        let version = version_for(&self.payload, dialect);
+        seal(&mut self.payload, version);
+        let mut digits = itoa::Buffer::new();
+        let at_ms = digits.format(at_ms).as_bytes();
+        let command = [b"RESTORE", key, at_ms, &self.payload, b"REPLACE", b"ABSTTL"];
+        self.pipeline.push(&command)
+    }
+
+    fn append(&mut self, key: &[u8], at_ms: u64, value: &Value) -> Result<(), String> {
+        append(key, value, &mut |words| self.pipeline.push(words))?;
+        match at_ms {
+            0 => Ok(()),
+            _ => self
+                .pipeline
+                .push(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]),
+        }
+    }
+
+    /// Takes a function library. An import of some keys does not replace one that the target has.
+    ///
+    /// # Errors
+    /// The pipeline's.
+    pub fn library(&mut self, code: &[u8]) -> Result<(), String> {
+        let answer = match self.filter.wants_all() {
+            true => self
+                .pipeline
+                .call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code])?,
+            false => self.pipeline.call(&[&b"FUNCTION"[..], b"LOAD", code])?,
+        };
+        let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let header = String::from_utf8_lossy(header.trim_ascii());
+        match answer {
+            Answer::Error(why)
+                if why.starts_with("ERR Library") && why.ends_with("already exists") =>
+            {
+                println!("the target keeps its own function library: {header}");
+            }
+            Answer::Error(why) => {
+                let reason = format!("function library that the target refuses: {why}");
+                self.omissions().add(&reason, || header.into());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records what a file holds and no target can take, unless the filter excludes it.
+    ///
+    /// # Errors
+    /// The filter's.
+    pub fn left_out(&mut self, left_out: &LeftOut<'_>) -> Result<(), String> {
+        let LeftOut { db, key, what } = *left_out;
+        if is_loss(left_out) && (key.is_empty() || self.filter.wants(db, key)?) {
+            self.omissions().add(what, || show_left_out(left_out));
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys of a database that the filter selects.
+    ///
+    /// # Errors
+    /// The target refuses, or the pipeline's.
+    pub fn flush(&mut self, db: u64) -> Result<(), String> {
+        if !self.filter.wants_database(db) || !self.pipeline.select(db)? {
+            return Ok(());
+        }
+        let Some(pattern) = self.filter.pattern() else {
+            return self.pipeline.call(&["FLUSHDB"])?.ok().map(drop);
+        };
+        let mut cursor = "0".to_string();
+        loop {
+            let scan = ["SCAN", &cursor, "MATCH", pattern, "COUNT", "1000"];
+            let page = self.pipeline.call(&scan)?.ok()?;
+            let [next, keys] = page.items() else {
+                return Err("unexpected reply to SCAN".into());
+            };
+            for key in keys.items() {
+                self.pipeline.push(&[b"UNLINK", key.bytes()])?;
+            }
+            cursor = next.text();
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the target has all, and prints the counts.
+    ///
+    /// # Errors
+    /// The pipeline's.
+    pub fn finish(&mut self) -> Result<Omissions, String> {
+        if let Some((now, before)) = evicted_keys(&mut self.pipeline)?.zip(self.evicted_before)
+            && now > before
+        {
+            let example = || format!("{} keys, to stay below maxmemory", now - before);
+            self.omissions()
+                .add("eviction at the target during the import", example);
+        }
+        let imported = self.keys.saturating_sub(self.pipeline.refused_keys);
+        println!("{imported} keys imported");
+        for (count, what) in [
+            (self.expired, "had expired"),
+            (self.filtered, "were not asked for"),
+        ] {
+            if count > 0 {
+                println!("{count} {what}");
+            }
+        }
+        Ok(std::mem::take(self.omissions()))
+    }
+}
+
+/// `None` if the user may not ask.
+fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
+    let info = pipeline.call(&["INFO", "stats"])?.text();
+    Ok(info_field(&info, "evicted_keys").and_then(|count| count.parse().ok()))
+}
+
+/// Old files hold empty collections, which Redis skips too.
+pub fn is_loss(left_out: &LeftOut<'_>) -> bool {
+    !left_out.what.ends_with(" without elements")
+}
+
+/// Its key. A module's global data has none.
+pub fn show_left_out(left_out: &LeftOut<'_>) -> String {
+    match left_out.key {
+        [] => String::new(),
+        key => show_key(left_out.db, key),
+    }
+}
+
+pub fn damaged(db: u64, key: &[u8]) -> String {
+    format!("damaged value in {}", show_key(db, key))
+}

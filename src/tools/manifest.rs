@@ -1,0 +1,128 @@
+//! The manifest of a multi-part AOF: a line `file NAME seq N type b|i|h` for each of its files.
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use crate::backup_store;
+use crate::resp::{Args, Decoded, Decoder};
+
+/// Far above any real one, which has a few lines.
+const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end == "manifest")
+}
+
+/// The manifest that a path names, or that a folder holds. `None` for any other file.
+///
+/// # Errors
+/// A folder has no manifest, or several.
+pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
+    if !path.is_dir() {
+        return Ok(is_manifest(path).then(|| path.into()));
+    }
+    let named = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+    let items = fs::read_dir(path).map_err(|error| named(&error))?.flatten();
+    // Redis writes a new manifest under this name, and then renames it.
+    let items = items.filter(|item| !item.file_name().as_encoded_bytes().starts_with(b"temp-"));
+    let mut manifests = items
+        .map(|item| item.path())
+        .filter(|path| is_manifest(path));
+    match (manifests.next(), manifests.next()) {
+        (Some(manifest), None) => Ok(Some(manifest)),
+        (None, _) => Err(named(&"a folder without a manifest: name the file")),
+        _ => Err(named(&"several manifests: name one")),
+    }
+}
+
+/// The base file, then the increments.
+///
+/// # Errors
+/// The manifest is invalid or truncated.
+pub fn files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
+    let named = |why: &dyn std::fmt::Display| format!("{}: {why}", manifest.display());
+    let mut text = String::new();
+    let file = backup_store::open(manifest).map_err(|why| named(&why))?;
+    let read = file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text);
+    read.map_err(|error| named(&error))?;
+    if !text.ends_with('\n') {
+        return Err(named(&"truncated: it does not end with a newline"));
+    }
+    let mut listed = Vec::new();
+    for line in text.trim_start_matches('\u{feff}').lines() {
+        if !line.trim().is_empty() && !line.starts_with('#') {
+            let invalid = || named(&format!("invalid line '{line}'"));
+            listed.push(Listed::parse(line).ok_or_else(invalid)?);
+        }
+    }
+    listed.sort();
+    if let Some(name) = unlisted_increment(manifest, &listed) {
+        return Err(named(&format!("truncated or outdated: it lacks {name}")));
+    }
+    let current = listed.iter().filter(|file| file.kind != Kind::History);
+    let paths: Vec<PathBuf> = current
+        .map(|file| manifest.with_file_name(&file.name))
+        .collect();
+    match paths.is_empty() {
+        true => Err(named(&"it lists no file")),
+        false => Ok(paths),
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// Replaced by a rewrite, and about to be deleted.
+    History,
+    Base,
+    Increment,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Listed {
+    kind: Kind,
+    sequence: u64,
+    name: String,
+}
+
+impl Listed {
+    fn parse(line: &str) -> Option<Listed> {
+        // A name with spaces is quoted, as in an inline command.
+        let mut decoder = Decoder::default();
+        let Ok(Decoded::Inline(_)) = decoder.decode(format!("{line}\n").as_bytes()) else {
+            return None;
+        };
+        let words = Args::new(decoder.inline(), decoder.spans());
+        let value = |name: &str| {
+            let at = (0..words.len()).step_by(2).find(|at| words.is(*at, name))?;
+            std::str::from_utf8(words.at(at + 1)?).ok()
+        };
+        Some(Listed {
+            kind: match value("type")? {
+                "h" => Kind::History,
+                "b" => Kind::Base,
+                "i" => Kind::Increment,
+                _ => return None,
+            },
+            sequence: value("seq")?.parse().ok()?,
+            name: value("file").filter(|name| !name.contains('/'))?.into(),
+        })
+    }
+}
+
+/// An increment with content beside the manifest that is newer than all it lists: the only trace of a manifest
+/// that was cut between two lines.
+fn unlisted_increment(manifest: &Path, listed: &[Listed]) -> Option<String> {
+    let prefix = manifest.file_stem()?.to_str()?;
+    let increments = listed
+        .iter()
+        .filter(|file| file.name.ends_with(".incr.aof"));
+    let last = increments.map(|file| file.sequence).max();
+    let mut items = fs::read_dir(manifest.with_file_name(".")).ok()?.flatten();
+    items.find_map(|item| {
+        let name = item.file_name().into_string().ok()?;
+        let digits = name.strip_prefix(prefix)?.strip_prefix('.')?;
+        let sequence: u64 = digits.strip_suffix(".incr.aof")?.parse().ok()?;
+        (Some(sequence) > last && item.metadata().ok()?.len() > 0).then_some(name)
+    })
+}

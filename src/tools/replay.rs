@@ -1,0 +1,221 @@
+//! Replays the commands of an AOF in this process, so that the target gets only the state they lead to.
+//!
+//! Nothing expires during the replay, as when Redis loads: a later command may renew or remove the expiry.
+
+use std::sync::Arc;
+
+use crate::catalog::{Catalog, Change, version};
+use crate::clock;
+use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs_script};
+use crate::keyspace::{ChangeSink, Keyspace};
+use crate::limits::DATABASES;
+use crate::rdb::{Dialect, Entry, read_value};
+use crate::replicaof::{absolute, append};
+use crate::resp::{Args, Reply, Span, parse_int};
+
+use super::loader::{Loader, damaged};
+use super::status::show_key;
+
+/// Commands that may have a time to live, for which [`absolute`] knows the form with a deadline.
+const MAY_BE_RELATIVE: [&str; 9] = [
+    "set", "expire", "pexpire", "setex", "psetex", "getex", "msetex", "increx", "restore",
+];
+
+/// A keyspace of its own, and the database that the AOF has selected.
+pub struct Replay {
+    keyspace: Keyspace,
+    catalog: Arc<Catalog>,
+    sink: ChangeSink,
+    db: u64,
+    now_ms: u64,
+    version: u64,
+}
+
+impl Replay {
+    /// # Errors
+    /// The catalog's.
+    pub fn new() -> Result<Replay, String> {
+        let mut catalog = Catalog::default();
+        catalog.make(Change::of_settings(&[]).with_version(version::spoken()))?;
+        Ok(Replay {
+            keyspace: Keyspace::new(rand::random()),
+            catalog: Arc::new(catalog),
+            sink: ChangeSink::default(),
+            db: 0,
+            now_ms: clock::now_ms(),
+            version: 0,
+        })
+    }
+
+    /// Each file of an AOF begins in database 0.
+    pub fn begin_file(&mut self) {
+        self.db = 0;
+    }
+
+    /// Takes a key of the snapshot that precedes the commands.
+    ///
+    /// # Errors
+    /// Its value is damaged.
+    pub fn entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+        let value = read_value(entry.content, dialect, self.catalog.encodings());
+        let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+        if entry.continues {
+            return append(entry.key, &value, &mut |words| {
+                self.run_words(entry.db, words)
+            });
+        }
+        self.with_context(entry.db, 0, |context| {
+            context.set(entry.key, value, entry.expires_at_ms);
+        });
+        Ok(())
+    }
+
+    /// Takes a function library of the snapshot.
+    pub fn library(&mut self, code: &[u8], loader: &mut Loader) {
+        if let Err(why) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
+            let reason = format!("function library that does not load: {why}");
+            loader.omissions().add(&reason, String::new);
+        }
+    }
+
+    /// Replays a command. One that fails is an omission: Redis logs only what succeeded.
+    pub fn command(&mut self, args: Args<'_>, loader: &mut Loader) {
+        let is = |name| args.is(0, name);
+        if is("select") {
+            let db = args.at(1).and_then(parse_int);
+            self.db = db.map_or(u64::MAX, |db| db as u64);
+            return;
+        }
+        if is_ignored(args) {
+            return;
+        }
+        let is_global = ["flushall", "swapdb", "function", "script"]
+            .into_iter()
+            .any(is);
+        let Err(why) = self.run(if is_global { 0 } else { self.db }, args) else {
+            return;
+        };
+        if is_global || is("move") || is("copy") || loader.filter.wants_database(self.db) {
+            let key = args.at(1).unwrap_or_default();
+            loader.omissions().add(&why, || show_key(self.db, key));
+        }
+    }
+
+    fn run_words<W: AsRef<[u8]>>(&mut self, db: u64, words: &[W]) -> Result<(), String> {
+        let (mut buffer, mut spans) = (Vec::new(), Vec::new());
+        for word in words {
+            let start = buffer.len() as u32;
+            buffer.extend_from_slice(word.as_ref());
+            let end = buffer.len() as u32;
+            spans.push(Span { start, end });
+        }
+        self.run(db, Args::new(&buffer, &spans))
+    }
+
+    fn run(&mut self, db: u64, args: Args<'_>) -> Result<(), String> {
+        let spec = resolve_logged(db, args)?;
+        let has_options = spec.name != "set" || args.len() > 3;
+        if has_options && MAY_BE_RELATIVE.contains(&spec.name) {
+            let words: Vec<&[u8]> = args.iter_from(0).collect();
+            if let Some(words) = absolute(&words, self.now_ms) {
+                return self.run_words(db, &words);
+            }
+        }
+        let now_ms = if needs_clock(spec, args) {
+            self.now_ms
+        } else {
+            0
+        };
+        let mut outcome = Ok(());
+        self.with_context(db, now_ms, |context| {
+            run(spec, context, args, &mut (), |(), reply| {
+                if let Reply::Error(error) = reply {
+                    outcome = Err(format!("{} that fails: {}", spec.name, error.0));
+                }
+            });
+        });
+        outcome
+    }
+
+    fn with_context(&mut self, db: u64, now_ms: u64, act: impl FnOnce(&mut Context<'_>)) {
+        self.version += 1;
+        let mut revised = None;
+        act(&mut Context {
+            keyspace: &mut self.keyspace,
+            others: &mut [],
+            catalog: &self.catalog,
+            revised: &mut revised,
+            user: None,
+            sink: &mut self.sink,
+            db: db as usize,
+            now_ms,
+            keys_ms: 0,
+            version: self.version,
+            rng: &mut Rng::new(self.version),
+            shard: 0,
+            shards: 1,
+            resp3: false,
+            is_memory_full: false,
+            is_legacy: false,
+            publishes: false,
+            in_script: false,
+            census: None,
+        });
+        if let Some(revised) = revised {
+            self.catalog = revised;
+        }
+    }
+
+    /// Sends the resulting state to the target.
+    ///
+    /// # Errors
+    /// The loader's.
+    pub fn finish(self, loader: &mut Loader) -> Result<(), String> {
+        for (_, library) in self.catalog.libraries() {
+            loader.library(library.code)?;
+        }
+        for (db, database) in (0..).zip(self.keyspace.databases()) {
+            for entry in database.table().iter() {
+                loader.value(db, entry.key(), entry.expires_at_ms(), entry.value())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Commands that change no data. A saved replication stream has them.
+pub fn is_ignored(args: Args<'_>) -> bool {
+    let names = ["ping", "echo", "replconf", "publish", "spublish"];
+    names.iter().any(|name| args.is(0, name))
+}
+
+/// The command that a line of an AOF names.
+///
+/// # Errors
+/// Why it cannot be replayed.
+pub fn resolve_logged(db: u64, args: Args<'_>) -> Result<&'static Spec, String> {
+    if db >= DATABASES as u64 {
+        return Err(format!("command for database {db}; there are {DATABASES}"));
+    }
+    let acts_on_data = |spec: &&Spec| {
+        spec.route != Route::Session
+            && !spec.flags.has(Flags::ADMIN)
+            && !spec.name.starts_with("__")
+    };
+    resolve(args).ok().filter(acts_on_data).ok_or_else(|| {
+        let name = args.get(0);
+        let name = String::from_utf8_lossy(&name[..name.len().min(64)]);
+        format!("unsupported command '{}'", name.escape_debug())
+    })
+}
+
+/// Whether a command computes a time from the present. Any other runs at time 0, where no deadline has passed.
+fn needs_clock(spec: &Spec, args: Args<'_>) -> bool {
+    match spec.name {
+        "hexpire" | "hpexpire" => true,
+        "hsetex" | "hgetex" => (2..args.len())
+            .take_while(|at| !args.is(*at, "fields"))
+            .any(|at| args.is(at, "ex") || args.is(at, "px")),
+        _ => spec.group == Group::Stream || runs_script(spec),
+    }
+}

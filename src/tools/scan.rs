@@ -1,0 +1,109 @@
+//! `quorate import redis://..`: copies a live server or cluster with `SCAN` and `DUMP`.
+
+use std::io::Read;
+
+use crate::limits::RDB_PART_BYTES;
+use crate::rdb::{
+    Dialect, Entry, FileReader, Item, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, put_string,
+};
+
+use super::dump::{Dump, Found};
+use super::loader::Loader;
+use super::progress::Progress;
+use super::servers::{Scan, Servers};
+
+/// RDB type of a module's value.
+const MODULE: u8 = 7;
+
+/// Copies every key that exists during the whole scan, each as it is when its turn comes.
+///
+/// # Errors
+/// A connection's, or the loader's.
+pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
+    eprintln!(
+        "copying {} with SCAN and DUMP. This is not a point-in-time copy: writes made meanwhile may be missed. \
+         Stop the writers first, or check with `quorate compare` afterwards.",
+        source.describe()
+    );
+    source.check_coverage(loader.omissions())?;
+    if source.is_stale_replica()? {
+        loader
+            .omissions()
+            .add_once("possibly recent writes: the source is a replica whose link is down");
+    }
+    for code in source
+        .libraries(loader.omissions())?
+        .unwrap_or_default()
+        .values()
+    {
+        loader.library(code)?;
+    }
+    let pattern = loader.filter.pattern().map(str::to_string);
+    let (mut progress, mut bytes) = (Progress::begin("copying", 0), 0);
+    let wants = |db| loader.filter.wants_database(db);
+    for db in source.databases(&wants, &mut loader.pipeline.omissions)? {
+        let mut scan = Scan::new(db, pattern.as_deref(), u64::MAX);
+        while let Some(keys) = source.next_keys(&mut scan)? {
+            for (key, found) in keys.iter().zip(source.fetch(db, &keys)?) {
+                match found {
+                    Found::KeyMisses => {}
+                    Found::Unreadable(why) => loader.omissions().add_key(&why, db, key),
+                    Found::Key(dump) => {
+                        bytes += dump.content.len() as u64;
+                        load(db, key, &dump, loader)?;
+                    }
+                }
+            }
+            progress.tell_now_and_then(loader.keys, bytes);
+        }
+    }
+    progress.end(loader.keys, bytes);
+    source.check_coverage(loader.omissions())
+}
+
+fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), String> {
+    let (content, dialect, expires_at_ms) = (&dump.content[..], dump.dialect, dump.expires_at_ms);
+    let whole = Entry {
+        db,
+        key,
+        expires_at_ms,
+        content,
+        continues: false,
+        is_cut: false,
+    };
+    let is_special = |(kind, _): &(&u8, &[u8])| **kind == MODULE || content.len() > RDB_PART_BYTES;
+    let Some((kind, value)) = content.split_first().filter(is_special) else {
+        return loader.entry(&whole, dialect);
+    };
+    // As a file of one key: its reader splits a large collection, and names a module.
+    let mut head = match dialect {
+        Dialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
+        Dialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),
+    };
+    head.push(*kind);
+    put_string(b"", &mut head);
+    let end_without_checksum: &[u8] = &[255, 0, 0, 0, 0, 0, 0, 0, 0];
+    let file = head.as_slice().chain(value).chain(end_without_checksum);
+    let mut reader = FileReader::new(file).map_err(|damage| damage.to_string())?;
+    loop {
+        let reason = match reader.next_item() {
+            Ok(Item::Entry(part)) => {
+                loader.entry(
+                    &Entry {
+                        db,
+                        key,
+                        expires_at_ms,
+                        ..part
+                    },
+                    dialect,
+                )?;
+                continue;
+            }
+            Ok(Item::LeftOut(left_out)) => left_out.what.to_string(),
+            Ok(_) => return Ok(()),
+            Err(damage) => format!("unreadable DUMP payload: {damage}"),
+        };
+        loader.omissions().add_key(&reason, db, key);
+        return Ok(());
+    }
+}

@@ -1,0 +1,477 @@
+//! Reads the keys of a live server, or of all masters of a Redis Cluster, with ordinary commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::clock;
+use crate::limits::DATABASES;
+use crate::resp_client::{Answer, Place, RespClient, encode};
+use crate::slot::{SLOTS, slot_of};
+
+use super::dump::{Dump, Found};
+use super::status::Omissions;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Keys in one round trip: at first, at most, and the size of their values that is aimed at.
+const BATCH_KEYS_FIRST: usize = 8;
+const BATCH_KEYS_MAX: usize = 500;
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Databases that are probed with `SELECT` if `INFO` is forbidden.
+const PROBED_DATABASES_MAX: u64 = 4096;
+
+/// First slot, last slot, host and port of the master.
+type SlotRange = (usize, usize, String, u16);
+
+type Libraries = BTreeMap<String, Vec<u8>>;
+
+/// A standalone server, or the masters of a cluster.
+pub struct Servers {
+    seed: Place,
+    masters: Vec<Master>,
+    /// Empty for a standalone server.
+    ranges: Vec<SlotRange>,
+    /// The index of each slot's master.
+    owners: Vec<Option<usize>>,
+    batch_keys: usize,
+}
+
+struct Master {
+    place: Place,
+    remote: RespClient,
+    db: u64,
+    /// `PEXPIRETIME` came with Redis 7.0.
+    has_deadlines: bool,
+}
+
+enum Selected {
+    Yes,
+    NoSuchDatabase,
+    Refused,
+}
+
+/// The position of a scan of one database, over all masters.
+pub struct Scan<'p> {
+    db: u64,
+    pattern: Option<&'p str>,
+    /// The scan of a master stops after about this many keys.
+    keys_max: u64,
+    master: usize,
+    cursor: String,
+    keys: u64,
+}
+
+impl Servers {
+    /// Connects to a server, and to all masters if it is a node of a cluster.
+    ///
+    /// # Errors
+    /// One of them cannot be reached.
+    pub fn connect(seed: &Place) -> Result<Servers, String> {
+        let mut first = Master::connect(seed.clone())?;
+        let mut servers = Servers {
+            seed: seed.clone(),
+            masters: Vec::new(),
+            ranges: Vec::new(),
+            owners: vec![Some(0); SLOTS],
+            batch_keys: BATCH_KEYS_FIRST,
+        };
+        if !first.is_cluster_node()? {
+            servers.masters.push(first);
+            return Ok(servers);
+        }
+        servers.ranges = first.slot_ranges(seed)?;
+        servers.owners.fill(None);
+        for (start, end, host, port) in &servers.ranges {
+            let mut known = servers.masters.iter();
+            let index = known.position(|one| (&one.place.host, one.place.port) == (host, *port));
+            let index = index.unwrap_or(servers.masters.len());
+            if index == servers.masters.len() {
+                let (host, port) = (host.clone(), *port);
+                servers.masters.push(Master::connect(Place {
+                    host,
+                    port,
+                    ..seed.clone()
+                })?);
+            }
+            servers.owners[*start..=*end].fill(Some(index));
+        }
+        match servers.masters.is_empty() {
+            true => Err(format!("{seed}: no slot of the cluster has a master")),
+            false => Ok(servers),
+        }
+    }
+
+    pub fn describe(&self) -> String {
+        match self.ranges.is_empty() {
+            true => self.seed.to_string(),
+            false => format!(
+                "the cluster of {} ({} masters)",
+                self.seed,
+                self.masters.len()
+            ),
+        }
+    }
+
+    /// Records why a scan may miss keys. To be called before and after it.
+    ///
+    /// # Errors
+    /// A connection's.
+    pub fn check_coverage(&mut self, omissions: &mut Omissions) -> Result<(), String> {
+        if self.ranges.is_empty() {
+            return Ok(());
+        }
+        let (seed, mut problems) = (&self.seed, BTreeSet::new());
+        let unassigned = self.owners.iter().filter(|owner| owner.is_none()).count();
+        if unassigned > 0 {
+            problems.insert(format!("{unassigned} slots have no master"));
+        }
+        for master in &mut self.masters {
+            let nodes = master.call(&["CLUSTER", "NODES"])?.text();
+            if nodes.contains("->-") || nodes.contains("-<-") {
+                problems.insert("slots are being migrated".into());
+            }
+        }
+        if self.masters[0].slot_ranges(seed)? != self.ranges {
+            problems.insert("slots have changed their master".into());
+        }
+        for problem in problems {
+            omissions.add_once(&format!(
+                "possibly keys of the cluster of {seed}: {problem}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether it is a replica that is cut off from its master, or still loads.
+    ///
+    /// # Errors
+    /// The connection's.
+    pub fn is_stale_replica(&mut self) -> Result<bool, String> {
+        let info = self.masters[0].call(&["INFO", "replication"])?.text();
+        Ok(info_field(&info, "master_link_status") == Some("down"))
+    }
+
+    /// The databases that may hold keys and that `wants` selects. One that cannot be read is an omission.
+    ///
+    /// # Errors
+    /// A connection's.
+    pub fn databases(
+        &mut self,
+        wants: &dyn Fn(u64) -> bool,
+        omissions: &mut Omissions,
+    ) -> Result<BTreeSet<u64>, String> {
+        let mut databases = BTreeSet::new();
+        for master in &mut self.masters {
+            let info = master.call(&["INFO", "keyspace"])?.ok().ok();
+            let text = info.as_ref().map(Answer::text).unwrap_or_default();
+            let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+            let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
+            // A follower's INFO may lag behind its reads, so the usual databases are always probed.
+            let probed = if info.is_some() {
+                DATABASES as u64
+            } else {
+                PROBED_DATABASES_MAX
+            };
+            let mut refused = Vec::new();
+            for db in (0..probed)
+                .chain(listed.range(probed..).copied())
+                .filter(|db| wants(*db))
+            {
+                match master.try_select(db)? {
+                    Selected::Yes => drop(databases.insert(db)),
+                    _ if listed.contains(&db) => refused.push(db),
+                    Selected::Refused if info.is_none() => refused.push(db),
+                    Selected::NoSuchDatabase if info.is_none() => break,
+                    _ => {}
+                }
+                if info.is_none() && refused.len() >= DATABASES {
+                    break;
+                }
+            }
+            if !refused.is_empty() {
+                let (place, doubt) = (&master.place, info.map_or(", if any", |_| ""));
+                omissions.add_once(&format!(
+                    "the keys of databases {refused:?} of {place}{doubt}: SELECT is refused"
+                ));
+            }
+        }
+        Ok(databases)
+    }
+
+    /// The code of the function libraries, by name. `None` if a server refuses to list them.
+    ///
+    /// # Errors
+    /// A connection's.
+    pub fn libraries(&mut self, omissions: &mut Omissions) -> Result<Option<Libraries>, String> {
+        let mut libraries = BTreeMap::new();
+        for master in &mut self.masters {
+            let listed = master.call(&["FUNCTION", "LIST", "WITHCODE"])?;
+            // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
+            if let Answer::Error(why) = &listed
+                && (master.has_deadlines || !why.starts_with("ERR unknown command"))
+            {
+                omissions.add_once(&format!("the functions of {}, if any: {why}", master.place));
+                return Ok(None);
+            }
+            for library in listed.items() {
+                let name = library
+                    .field("library_name")
+                    .map(Answer::text)
+                    .unwrap_or_default();
+                let code = library.field("library_code").map_or(&[][..], Answer::bytes);
+                if libraries
+                    .entry(name.clone())
+                    .or_insert_with(|| code.to_vec())
+                    != code
+                {
+                    let example = || format!("'{name}' on {}", master.place);
+                    omissions.add("function library that differs between the masters", example);
+                }
+            }
+        }
+        Ok(Some(libraries))
+    }
+
+    /// The next keys of a scan, or `None` at its end. A key may come twice.
+    ///
+    /// # Errors
+    /// `SCAN` is refused, or a connection's.
+    pub fn next_keys(&mut self, scan: &mut Scan<'_>) -> Result<Option<Vec<Vec<u8>>>, String> {
+        let Some(master) = self.masters.get_mut(scan.master) else {
+            self.batch_keys = BATCH_KEYS_FIRST;
+            return Ok(None);
+        };
+        let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
+        if master.select(scan.db)? {
+            let count = self.batch_keys.to_string();
+            let mut words = vec!["SCAN", &scan.cursor, "COUNT", &count];
+            words.extend(scan.pattern.iter().flat_map(|pattern| ["MATCH", pattern]));
+            let page = master.call(&words)?;
+            let [next, names] = page.items() else {
+                return Err(format!("{}: SCAN failed: {}", master.place, page.text()));
+            };
+            keys.extend(names.items().iter().map(|name| name.bytes().to_vec()));
+            cursor = next.text();
+        }
+        // `fetch` lowers it again if the values are large.
+        self.batch_keys = (self.batch_keys * 2).min(BATCH_KEYS_MAX);
+        (scan.keys, scan.cursor) = (scan.keys + keys.len() as u64, cursor);
+        if scan.cursor == "0" || scan.keys >= scan.keys_max {
+            (scan.master, scan.cursor, scan.keys) = (scan.master + 1, "0".into(), 0);
+        }
+        Ok(Some(keys))
+    }
+
+    /// Which of these keys certainly exist.
+    ///
+    /// # Errors
+    /// A connection's.
+    pub fn exist(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<bool>, String> {
+        let mut found = vec![false; keys.len()];
+        self.by_master(db, keys, |master, indexes| {
+            let answers = master.call_each(&["EXISTS"], indexes.iter().map(|at| &keys[*at]))?;
+            for (at, answer) in indexes.iter().zip(answers) {
+                found[*at] = answer.int() == Some(1);
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// The values and expiries of these keys.
+    ///
+    /// # Errors
+    /// A connection's.
+    pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Found>, String> {
+        let mut found: Vec<Found> = keys.iter().map(|_| Found::KeyMisses).collect();
+        let mut bytes = 0;
+        self.by_master(db, keys, |master, indexes| {
+            let expiry = if master.has_deadlines {
+                "PEXPIRETIME"
+            } else {
+                "PTTL"
+            };
+            let answers =
+                master.call_each(&["DUMP", expiry], indexes.iter().map(|at| &keys[*at]))?;
+            let (mut answers, now_ms) = (answers.into_iter(), clock::now_ms());
+            let ttl_base_ms = (!master.has_deadlines).then_some(now_ms);
+            for &at in indexes {
+                let (Some(payload), Some(expiry)) = (answers.next(), answers.next()) else {
+                    break;
+                };
+                bytes += payload.bytes().len();
+                found[at] = Dump::read(payload, &expiry, ttl_base_ms);
+                if let Found::Key(dump) = &mut found[at]
+                    && dump.lacks_stream_counters()
+                {
+                    let stream = master.call(&[b"XINFO", &b"STREAM"[..], &keys[at]])?;
+                    let groups = master.call(&[b"XINFO", &b"GROUPS"[..], &keys[at]])?;
+                    if let Err(why) = dump.add_stream_counters(stream, groups) {
+                        found[at] = Found::Unreadable(why);
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        if let Some(fitting) = (BATCH_BYTES * keys.len()).checked_div(bytes) {
+            self.batch_keys = fitting.clamp(1, self.batch_keys);
+        }
+        Ok(found)
+    }
+
+    /// Calls `each` with every master that has the database and some of the keys, and with their indexes.
+    fn by_master(
+        &mut self,
+        db: u64,
+        keys: &[Vec<u8>],
+        mut each: impl FnMut(&mut Master, &[usize]) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut shares = vec![Vec::new(); self.masters.len()];
+        for (at, key) in keys.iter().enumerate() {
+            if let Some(owner) = self.owners[usize::from(slot_of(key))] {
+                shares[owner].push(at);
+            }
+        }
+        for (master, share) in self.masters.iter_mut().zip(shares) {
+            if !share.is_empty() && master.select(db)? {
+                each(master, &share)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'p> Scan<'p> {
+    pub fn new(db: u64, pattern: Option<&'p str>, keys_max: u64) -> Scan<'p> {
+        Scan {
+            db,
+            pattern,
+            keys_max,
+            master: 0,
+            cursor: "0".into(),
+            keys: 0,
+        }
+    }
+}
+
+impl Master {
+    fn connect(place: Place) -> Result<Master, String> {
+        let mut master = Master {
+            remote: place.connect(TIMEOUT)?,
+            place,
+            db: 0,
+            has_deadlines: false,
+        };
+        let probe = master.call(&["PEXPIRETIME", "probe"])?.text();
+        if probe.starts_with("NOAUTH") {
+            return Err(format!(
+                "{}: {probe} (--help has the options for credentials)",
+                master.place
+            ));
+        }
+        // Only an error about the command counts: the key may be forbidden, or on another node.
+        master.has_deadlines = !probe.to_ascii_lowercase().contains("pexpiretime");
+        Ok(master)
+    }
+
+    fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Answer, String> {
+        let answer = self.remote.call(words);
+        answer.map_err(|error| format!("{}: {error}", self.place))
+    }
+
+    /// Pipelines each of the commands for each key.
+    fn call_each<'k>(
+        &mut self,
+        commands: &[&str],
+        keys: impl ExactSizeIterator<Item = &'k Vec<u8>>,
+    ) -> Result<Vec<Answer>, String> {
+        let (count, mut requests) = (keys.len() * commands.len(), Vec::new());
+        for key in keys {
+            for command in commands {
+                encode(&[command.as_bytes(), key], &mut requests);
+            }
+        }
+        let sent = self.remote.send(&requests);
+        let answers = sent.and_then(|()| (0..count).map(|_| self.remote.answer()).collect());
+        answers.map_err(|error| format!("{}: {error}", self.place))
+    }
+
+    fn select(&mut self, db: u64) -> Result<bool, String> {
+        Ok(matches!(self.try_select(db)?, Selected::Yes))
+    }
+
+    fn try_select(&mut self, db: u64) -> Result<Selected, String> {
+        if db != self.db
+            && let Err(why) = self.call(&["SELECT", &db.to_string()])?.ok()
+        {
+            if !why.starts_with("ERR") && !why.starts_with("NOPERM") {
+                return Err(format!("{}: {why}", self.place));
+            }
+            if why.contains("out of range") || why.contains("cluster mode") {
+                return Ok(Selected::NoSuchDatabase);
+            }
+            if db != 0 {
+                return Ok(Selected::Refused);
+            }
+            // A new connection is there without asking.
+            self.remote = self.place.connect(TIMEOUT)?;
+        }
+        self.db = db;
+        Ok(Selected::Yes)
+    }
+
+    /// `INFO` may be forbidden, and `HELLO` came with Redis 6.
+    fn is_cluster_node(&mut self) -> Result<bool, String> {
+        let info = self.call(&["INFO", "cluster"])?.text();
+        if let Some(enabled) = info_field(&info, "cluster_enabled") {
+            return Ok(enabled == "1");
+        }
+        let hello = self.call(&["HELLO", "2"])?;
+        Ok(hello
+            .field("mode")
+            .is_some_and(|mode| mode.bytes() == b"cluster"))
+    }
+
+    /// Sorted by slot.
+    fn slot_ranges(&mut self, seed: &Place) -> Result<Vec<SlotRange>, String> {
+        let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
+        let slots = slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.place))?;
+        let ranges = slots.items().iter().map(|range| slot_range(range, seed));
+        let ranges: Option<Vec<SlotRange>> = ranges.collect();
+        let mut ranges =
+            ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.place))?;
+        ranges.sort();
+        Ok(ranges)
+    }
+}
+
+fn slot_range(range: &Answer, seed: &Place) -> Option<SlotRange> {
+    let [start, end, master, ..] = range.items() else {
+        return None;
+    };
+    let [host, port, rest @ ..] = master.items() else {
+        return None;
+    };
+    let slot = |slot: &Answer| {
+        usize::try_from(slot.int()?)
+            .ok()
+            .filter(|slot| *slot < SLOTS)
+    };
+    let (start, end) = (slot(start)?, slot(end)?);
+    // A certificate names the host, not its address.
+    let name = rest.get(1).and_then(|more| more.field("hostname"));
+    let host = name.filter(|_| seed.tls.is_some()).unwrap_or(host).text();
+    let host = match &host[..] {
+        // The node does not know its own address.
+        "" | "?" => seed.host.clone(),
+        _ => host,
+    };
+    (start <= end).then_some((start, end, host, u16::try_from(port.int()?).ok()?))
+}
+
+/// A field of a reply to `INFO`.
+pub fn info_field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
