@@ -197,7 +197,9 @@ pub mod node;
 pub mod replicaof;
 pub mod server;
 
+mod assembly;
 pub mod embed;
+mod inprocess;
 
 pub mod http;
 pub mod tools;

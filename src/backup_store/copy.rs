@@ -99,7 +99,7 @@ pub fn copy(
 mod tests {
     use std::io::Cursor;
 
-    use super::super::Place;
+    use super::super::Location;
     use crate::rdb::{FileWriter, Form};
     use crate::value::{Kind, Text};
 
@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn only_what_is_whole_arrives() {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::at(folder.path().to_str().unwrap()).unwrap();
+        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
         let whole = file();
-        let write = |bytes: &[u8]| place.write("a.rdb", Cursor::new(bytes));
+        let write = |bytes: &[u8]| location.write("a.rdb", Cursor::new(bytes));
         let copied = write(&[&whole[..], b"what follows"].concat()).unwrap();
         assert_eq!((copied.keys, copied.bytes), (1, whole.len() as u64));
         let path = folder.path().join("a.rdb");

@@ -61,7 +61,7 @@ pub struct Stored {
 }
 
 /// A folder, or what lies in a bucket under one name.
-pub enum Place {
+pub enum Location {
     Folder(PathBuf),
     Bucket(Arc<Bucket>, String),
 }
@@ -77,7 +77,7 @@ pub fn is_remote(path: &Path) -> bool {
 /// It is not there, or may not be read.
 pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
     if let Some(path) = path.to_str().filter(|path| path.starts_with(S3))
-        && let (Place::Bucket(bucket, folder), name) = Place::of_file(path)?
+        && let (Location::Bucket(bucket, folder), name) = Location::of_file(path)?
     {
         return Ok(Box::new(bucket.read(&folder, &name)?));
     }
@@ -102,24 +102,24 @@ fn is_backup(name: &str) -> bool {
     })
 }
 
-impl Place {
+impl Location {
     /// A folder, or `s3://bucket/folder`.
     ///
     /// # Errors
     /// The environment does not say how to get into the bucket.
-    pub fn at(text: &str) -> Result<Place, String> {
+    pub fn at(text: &str) -> Result<Location, String> {
         let Some(rest) = text.strip_prefix(S3) else {
-            return Ok(Place::Folder(text.into()));
+            return Ok(Location::Folder(text.into()));
         };
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
-        Ok(Place::Bucket(Bucket::open(bucket)?, folder.into()))
+        Ok(Location::Bucket(Bucket::open(bucket)?, folder.into()))
     }
 
     /// Where a file lies, and what it is called there.
     ///
     /// # Errors
-    /// As [`Place::at`], or the path names no file.
-    pub fn of_file(path: &str) -> Result<(Place, String), String> {
+    /// As [`Location::at`], or the path names no file.
+    pub fn of_file(path: &str) -> Result<(Location, String), String> {
         let (folder, name) = match path.rsplit_once('/') {
             Some(("", name)) => ("/", name),
             Some(parts) => parts,
@@ -131,14 +131,14 @@ impl Place {
         if name.is_empty() || is_bucket {
             return Err(format!("{path}: this names no file"));
         }
-        Ok((Place::at(folder)?, name.into()))
+        Ok((Location::at(folder)?, name.into()))
     }
 
     /// A file's whole path.
     pub fn path(&self, name: &str) -> PathBuf {
         match self {
-            Place::Folder(folder) => folder.join(name),
-            Place::Bucket(bucket, folder) => bucket.path(folder, name).into(),
+            Location::Folder(folder) => folder.join(name),
+            Location::Bucket(bucket, folder) => bucket.path(folder, name).into(),
         }
     }
 
@@ -164,8 +164,8 @@ impl Place {
 
     fn list(&self) -> Result<Listing, String> {
         let folder = match self {
-            Place::Folder(folder) => folder,
-            Place::Bucket(bucket, folder) => return bucket.list(folder),
+            Location::Folder(folder) => folder,
+            Location::Bucket(bucket, folder) => return bucket.list(folder),
         };
         let items = match fs::read_dir(folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
@@ -184,11 +184,11 @@ impl Place {
     /// It cannot be created.
     pub fn create(&self, name: &str, access: Access) -> Result<Box<dyn Target>, String> {
         Ok(match self {
-            Place::Folder(folder) => {
+            Location::Folder(folder) => {
                 let file = LocalFile::create(&folder.join(name), access);
                 Box::new(file.map_err(|error| error.to_string())?)
             }
-            Place::Bucket(bucket, folder) => Box::new(bucket.write(folder, name)?),
+            Location::Bucket(bucket, folder) => Box::new(bucket.write(folder, name)?),
         })
     }
 
@@ -246,9 +246,9 @@ impl Place {
             .filter(|name| *name != made)
             .chain(left_over)
             .try_for_each(|name| match self {
-                Place::Folder(folder) => fs::remove_file(folder.join(name))
+                Location::Folder(folder) => fs::remove_file(folder.join(name))
                     .map_err(|error| format!("{}: {error}", folder.join(name).display())),
-                Place::Bucket(bucket, folder) => bucket.remove(folder, name),
+                Location::Bucket(bucket, folder) => bucket.remove(folder, name),
             })
     }
 }
@@ -311,15 +311,15 @@ mod tests {
     #[test]
     fn backups_of_the_same_second_get_names_of_their_own() {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::at(folder.path().to_str().unwrap()).unwrap();
-        let (first, mut finished) = place.begin_backup().unwrap();
+        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
+        let (first, mut finished) = location.begin_backup().unwrap();
         finished.finish().unwrap();
-        let (second, mut running) = place.begin_backup().unwrap();
-        assert_eq!(place.create(&second, Access::Owner).err().unwrap(), BUSY);
-        let (third, mut last) = place.begin_backup().unwrap();
+        let (second, mut running) = location.begin_backup().unwrap();
+        assert_eq!(location.create(&second, Access::Owner).err().unwrap(), BUSY);
+        let (third, mut last) = location.begin_backup().unwrap();
         running.finish().unwrap();
         last.finish().unwrap();
-        assert_eq!(place.backups().unwrap(), [first, second, third]);
+        assert_eq!(location.backups().unwrap(), [first, second, third]);
     }
 
     #[test]
@@ -338,12 +338,12 @@ mod tests {
         for name in names {
             fs::write(folder.path().join(name), "").unwrap();
         }
-        let place = Place::at(folder.path().to_str().unwrap()).unwrap();
-        place.keep(2, names[3]).unwrap();
-        place.keep(1, names[2]).unwrap();
+        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
+        location.keep(2, names[3]).unwrap();
+        location.keep(1, names[2]).unwrap();
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
-        assert_eq!(place.backups().unwrap(), names[2..4]);
+        assert_eq!(location.backups().unwrap(), names[2..4]);
     }
 
     #[test]
@@ -353,10 +353,10 @@ mod tests {
             ("/a.rdb", "/", "a.rdb"),
             ("x/y/a.rdb", "x/y", "a.rdb"),
         ] {
-            let (place, found) = Place::of_file(path).unwrap();
-            assert!(matches!(place, Place::Folder(at) if at == Path::new(folder)));
+            let (location, found) = Location::of_file(path).unwrap();
+            assert!(matches!(location, Location::Folder(at) if at == Path::new(folder)));
             assert_eq!(found, name);
         }
-        assert!(Place::of_file("x/").is_err() && Place::of_file("s3://bucket").is_err());
+        assert!(Location::of_file("x/").is_err() && Location::of_file("s3://bucket").is_err());
     }
 }

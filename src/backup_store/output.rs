@@ -7,7 +7,7 @@ use std::io::{self, Write, stdout};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::Place;
+use super::Location;
 use super::file::{Access, Target};
 
 /// Names of standard output.
@@ -39,8 +39,8 @@ impl Output {
             let file = OpenOptions::new().write(true).open(path);
             Box::new(Stream(file.map_err(|error| named(&error))?))
         } else {
-            let (place, name) = Place::of_file(path)?;
-            let created = place.create(&name, Access::Default);
+            let (location, name) = Location::of_file(path)?;
+            let created = location.create(&name, Access::Default);
             created.map_err(|why| named(&why))?
         };
         let target: Box<dyn Target> = if path.ends_with(".gz") {

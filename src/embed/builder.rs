@@ -6,14 +6,14 @@ use std::path::Path;
 use crossbeam::channel::bounded;
 
 use crate::address::NodeAddress;
+use crate::assembly::Parts;
 use crate::config::{Config, Consistency, Durability, RaftCore};
 use crate::discovery::{self, Discover};
 use crate::error::{Fatal, advice};
 use crate::layout::Layout;
 use crate::server::Listening;
 
-use super::handle::Node;
-use super::start::{Parts, start};
+use super::node::{Node, start};
 
 /// What a node is to be. From [`Node::builder`].
 #[derive(Clone, Default)]

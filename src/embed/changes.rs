@@ -6,8 +6,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
 use crate::changes::{ChangeSet, Consumer, Gone};
-
-use super::wait;
+use crate::inprocess::wait;
 
 /// What happens to keys, in the order of the log: from [`Node::changes`](super::Node::changes). An iterator for
 /// threads, and [`Changes::next_set`] for tasks. It ends with the node.

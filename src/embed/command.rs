@@ -4,11 +4,8 @@ use std::fmt;
 
 use crate::command::custom::Function;
 use crate::command::{Flags, Keys, custom};
+use crate::inprocess::{Error, Reply, parse};
 use crate::resp::{self, Protocol, encode};
-
-use super::error::Error;
-use super::parse::parse;
-use super::reply::Reply;
 
 /// A command of the application's own, replicated as the others are: the log holds it with its arguments,
 /// and every node carries it out at the same place, on the same data. So it is one step, which happens
@@ -74,7 +71,7 @@ impl Replica<'_> {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        let request = super::request::Request::new(args)?;
+        let request = crate::inprocess::Request::new(args)?;
         reply_of(&self.0.call(request.args()))
     }
 

@@ -3,15 +3,16 @@
 
 use futures::future::join_all;
 
-use super::parse::parse;
-use super::wait::wait;
-use super::{Error, Node, Reply, Session};
 use crate::command::Rng;
 use crate::command::golden::differences::Differences;
 use crate::command::golden::fuzz::{agree_apart_from, rounds};
 use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, draw, pick, with_args};
 use crate::command::golden::redis::{Connection, Redis};
 use crate::config::Durability;
+use crate::inprocess::parse;
+use crate::inprocess::wait::wait;
+
+use super::{Error, Node, Reply, Session};
 
 type Words = Vec<String>;
 

@@ -4,13 +4,11 @@
 use futures::future::FutureExt;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult, Value};
 
+use crate::inprocess::wait::wait;
+use crate::inprocess::{Error, Reply, parse};
 use crate::resp::reply_bytes;
 
-use super::error::Error;
-use super::parse::parse;
-use super::reply::Reply;
 use super::session::Session;
-use super::wait::wait;
 
 impl Session {
     /// Sends commands in the crate's own encoding, all before the first reply is waited for. Gives as

@@ -4,12 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::config::{Consistency, Durability};
+use crate::inprocess::{Call, CallQueue, Calls, Origin, Request, SessionKey};
 
-use super::call::{Call, Origin};
-use super::calls::Calls;
-use super::handle::Node;
-use super::lane::Lane;
-use super::request::Request;
+use super::node::Node;
 
 /// A row of calls with a state of its own, as a client's connection has one: transactions
 /// (`MULTI`, `WATCH`, `EXEC`), the selected database, levels, a name.
@@ -30,36 +27,24 @@ use super::request::Request;
 /// # }
 /// ```
 pub struct Session {
-    key: Arc<Key>,
+    key: Arc<SessionKey>,
     consistency: Option<Consistency>,
     durability: Option<Durability>,
-    guest: Option<Arc<str>>,
+    proxied: Option<Arc<str>>,
     /// What was selected through the `redis` crate's traits.
     #[cfg(feature = "redis")]
     pub(super) database: i64,
     node: Node,
 }
 
-/// A session's place: it ends when neither its handle nor a call of it is left.
-pub(super) struct Key {
-    pub lane: Arc<Lane>,
-    pub number: u64,
-}
-
-impl Drop for Key {
-    fn drop(&mut self) {
-        self.lane.end_session(self.number);
-    }
-}
-
 impl Session {
-    pub(super) fn new(node: Node, lane: Arc<Lane>) -> Session {
-        let number = lane.begin_session();
+    pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
+        let number = queue.begin_session();
         Session {
-            key: Arc::new(Key { lane, number }),
+            key: Arc::new(SessionKey { queue, number }),
             consistency: None,
             durability: None,
-            guest: None,
+            proxied: None,
             #[cfg(feature = "redis")]
             database: 0,
             node,
@@ -83,7 +68,7 @@ impl Session {
     /// The session is that of a person at `address` (`ip:port`), whom the users' rules bind as a client of
     /// a server: the default user at first, another one by `AUTH`.
     pub fn of_guest(mut self, address: &str) -> Session {
-        self.guest = Some(address.into());
+        self.proxied = Some(address.into());
         self
     }
 
@@ -132,7 +117,7 @@ impl Session {
             Ok(mut request) => {
                 request.consistency = self.consistency;
                 request.durability = self.durability;
-                request.guest = self.guest.clone();
+                request.proxied = self.proxied.clone();
                 request.is_own = is_own;
                 Call::new(Origin::Session(self.key.clone()), request)
             }

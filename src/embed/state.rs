@@ -3,12 +3,12 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::inprocess::Error;
 use crate::resp;
 use crate::value::custom::Held;
 use crate::value::{Custom, CustomType};
 
 use super::command::Replica;
-use super::error::Error;
 use super::map::{Codec, CodecError, MessagePack};
 
 /// What [`Command`](super::Command)s of the application work on where commands of Redis do not fit: any type, one

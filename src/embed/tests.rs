@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::wait::wait;
-use super::*;
 use crate::address::NodeAddress;
 use crate::config::{Consistency, Durability};
+use crate::inprocess::wait::wait;
+use crate::inprocess::{CallQueue, Origin, Request, Stage};
 use crate::raft::Role;
 use crate::rt::free_port::free_port;
+
+use super::*;
 
 /// Nodes with addresses, each with its directory.
 struct Cluster {
@@ -210,7 +212,7 @@ fn a_dropped_call_harms_nobody() {
     // Calls are taken in order: once this is answered, the core has the others.
     node.execute(["PING"]).wait().unwrap();
     let dropped = [&behind, &endless, &alone].map(|call| match &call.stage {
-        call::Stage::Sent(_, pending) => Arc::downgrade(pending),
+        Stage::Sent(_, pending) => Arc::downgrade(pending),
         _ => panic!("{call:?} was not sent"),
     });
     drop((endless, session, alone));
@@ -245,20 +247,20 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 fn calls_in_line_are_taken_back() {
     let folder = tempfile::tempdir().unwrap();
     let node = alone(folder.path(), 1);
-    let lane = Arc::new(lane::Lane::default());
+    let queue = Arc::new(CallQueue::default());
     let mut calls: Vec<Call> = (0..1000)
         .map(|_| {
-            let request = request::Request::new(["INCR", "n"]).unwrap();
-            Call::new(call::Origin::Lane(lane.clone()), request)
+            let request = Request::new(["INCR", "n"]).unwrap();
+            Call::new(Origin::Standalone(queue.clone()), request)
         })
         .collect();
     calls
         .iter_mut()
         .for_each(|call| assert!(poll_once(call).is_pending()));
-    assert_eq!(lane.in_line(), 1000);
+    assert_eq!(queue.queued(), 1000);
     drop(calls.split_off(10));
-    assert!(lane.in_line() < 200, "{}", lane.in_line());
-    lane.close();
+    assert!(queue.queued() < 200, "{}", queue.queued());
+    queue.close();
     for call in &mut calls {
         assert!(matches!(
             poll_once(call),

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::assembly::Ending;
+use crate::inprocess::wait;
 use crate::node::{ClusterView, MemberView};
 use crate::server::{ConnectionEvent, ConnectionEvents};
 
-use super::ending::Ending;
-use super::handle::Node;
-use super::wait;
+use super::node::Node;
 
 /// What a [`Watch`] tells. Members are named by their addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]

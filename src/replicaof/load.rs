@@ -9,7 +9,7 @@ use crate::clock;
 use crate::limits::{DATABASES, RDB_PART_BYTES};
 use crate::rdb::{Dialect, Entry, FileReader, Item, read_value, seal, version_for};
 use crate::resp::parse_int;
-use crate::resp_client::{Behind, RespClient};
+use crate::resp_client::{RespClient, Trailer};
 use crate::value::{EncodingLimits, Value};
 
 use super::Cluster;
@@ -37,7 +37,7 @@ pub fn load(
     cluster: &impl Cluster,
     source: &Source,
     remote: &mut RespClient,
-    behind: &Behind,
+    behind: &Trailer,
     mut to: Reached,
 ) -> Result<(Reached, Option<Dropped>), String> {
     let (rest, dropped) = {
@@ -46,7 +46,7 @@ pub fn load(
         take_all(cluster, source, reader, &remote, &mut to)?
     };
     remote.put_back(&rest);
-    if let Behind::Mark(mark) = behind {
+    if let Trailer::Mark(mark) = behind {
         while remote.pending().len() < mark.len() {
             remote.fill().map_err(|error| error.to_string())?;
         }

@@ -38,7 +38,7 @@ use std::time::Duration;
 use crate::catalog::{Dropped, Source};
 use crate::client::FollowReport;
 use crate::command::OVERTAKEN;
-use crate::resp_client::Place;
+use crate::resp_client::Endpoint;
 
 /// After how long a source is tried again that cannot be followed: first, and at most.
 const AGAIN_MIN: Duration = Duration::from_millis(200);
@@ -68,7 +68,7 @@ pub trait Cluster {
     ///
     /// # Errors
     /// What is wrong with the files that are needed for that.
-    fn way_in(&self, source: &Source) -> Result<Place, String>;
+    fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
 
     /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`.
     fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::catalog::{Phase, Reached, Source, version};
 use crate::clock;
-use crate::resp_client::{Answer, RespClient, await_file};
+use crate::resp_client::{Reply, RespClient, await_file};
 
 use super::batch::Batch;
 use super::load::load;
@@ -13,7 +13,7 @@ use super::{Cluster, Trouble};
 
 /// How long the source may be silent: it pings every 10 seconds unless it is told otherwise, and says that it
 /// lives while it prepares its data.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
 /// version can load, and refuses the sync if the data does not fit.
@@ -32,8 +32,8 @@ enum Begin {
 /// # Errors
 /// Why it cannot be.
 pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
-    let place = cluster.way_in(source)?;
-    let mut remote = place.connect(PATIENCE)?;
+    let endpoint = cluster.endpoint(source)?;
+    let mut remote = endpoint.connect(TIMEOUT)?;
     greet(&mut remote)?;
     let is_cluster_node = is_cluster_node(&mut remote)?;
     cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
@@ -56,20 +56,20 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
         Begin::Anew(to) => {
             if is_synced && !can_resume {
                 tracing::warn!(
-                    "full sync from {place}: dropped writes were not counted before the upgrade"
+                    "full sync from {endpoint}: dropped writes were not counted before the upgrade"
                 );
             }
             if is_cluster_node {
                 tracing::warn!(
-                    "{place} is a Redis Cluster node: only the keys of its shard are replicated; quorate import \
+                    "{endpoint} is a Redis Cluster node: only the keys of its shard are replicated; quorate import \
                      copies a whole cluster"
                 );
             }
-            tracing::info!("{place} sends its data");
+            tracing::info!("{endpoint} sends its data");
             let behind = await_file(&mut remote)?;
             let loaded = load(cluster, source, &mut remote, &behind, to)?;
             tracing::info!(
-                "{place}: its data is here, up to offset {}",
+                "{endpoint}: its data is here, up to offset {}",
                 loaded.0.offset
             );
             loaded
@@ -77,7 +77,7 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
     };
     if dropped.is_none() {
         tracing::warn!(
-            "no offset is acknowledged to {place} until every node is upgraded: WAIT there times out"
+            "no offset is acknowledged to {endpoint} until every node is upgraded: WAIT there times out"
         );
     }
     cluster.report(&mut |report| {
@@ -100,7 +100,7 @@ fn greet(remote: &mut RespClient) -> Result<(), String> {
     for words in asked {
         let answer = remote.call(words).map_err(|error| error.to_string())?;
         // An old server does not know all of it, and does without.
-        if let Answer::Error(text) = answer
+        if let Reply::Error(text) = answer
             && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
         {
             return Err(format!("{text} (masteruser and masterauth say who asks)"));

@@ -90,9 +90,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
     }
 
     fn run(&mut self, remote: &mut RespClient) -> Result<(), Trouble> {
-        remote
-            .set_patience(Some(LOOK_EVERY))
-            .map_err(disconnected)?;
+        remote.set_timeout(Some(LOOK_EVERY)).map_err(disconnected)?;
         let (mut told, mut heard) = (Instant::now(), Instant::now());
         let mut reader = CommandReader::default();
         self.acknowledge(remote)?;

@@ -17,7 +17,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 /// A server, with who asks.
 #[derive(Clone, Default)]
-pub struct Place {
+pub struct Endpoint {
     /// A name or an address; the path of a Unix socket where it begins with `/`.
     pub host: String,
     pub port: u16,
@@ -27,7 +27,7 @@ pub struct Place {
     pub tls: Option<Arc<ClientConfig>>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.starts_with('/') {
             true => f.write_str(&self.host),
@@ -36,44 +36,44 @@ impl fmt::Display for Place {
     }
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for Endpoint {
     /// Without the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Place({self})")
+        write!(f, "Endpoint({self})")
     }
 }
 
-impl Place {
+impl Endpoint {
     /// `host:port`, `[::1]:port`, or the path of a Unix socket.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn parse(text: &str) -> Result<Place, String> {
-        let place = |host: &str, port| Place {
+    pub fn parse(text: &str) -> Result<Endpoint, String> {
+        let endpoint = |host: &str, port| Endpoint {
             host: host.trim_matches(['[', ']']).to_string(),
             port,
-            ..Place::default()
+            ..Endpoint::default()
         };
         if text.starts_with('/') {
-            return Ok(place(text, 0));
+            return Ok(endpoint(text, 0));
         }
         let parts = text.rsplit_once(':');
         let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
         match parts {
-            Some((host, port)) if !host.is_empty() => Ok(place(host, port)),
+            Some((host, port)) if !host.is_empty() => Ok(endpoint(host, port)),
             _ => Err(format!("'{text}' is no server: write host:port")),
         }
     }
 
-    /// Connects, and says who asks. The server may be silent for `patience`.
+    /// Connects, and says who asks. The server may be silent for `timeout`.
     ///
     /// # Errors
     /// What is in the way, with the place.
-    pub fn connect(&self, patience: Duration) -> Result<RespClient, String> {
+    pub fn connect(&self, timeout: Duration) -> Result<RespClient, String> {
         let failed = |error: io::Error| format!("{self}: {error}");
         let stream = self.stream().map_err(failed)?;
         let mut remote = RespClient::new(stream);
-        remote.set_patience(Some(patience)).map_err(failed)?;
+        remote.set_timeout(Some(timeout)).map_err(failed)?;
         if let Some(password) = &self.password {
             let answer = match &self.user {
                 Some(user) => remote.call(&["AUTH", user, password]),

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Nothing here runs on a core that serves: every call blocks.
-//! - A server that is silent is given up after a time ([`RespClient::set_patience`]).
+//! - A server that is silent is given up after a time ([`RespClient::set_timeout`]).
 //! - What a server claims of its answers' length reserves no memory.
 //!
 //! Not done here: what is asked (`follow/`, `moving/`).
@@ -21,8 +21,8 @@ use rustls::{ClientConnection, StreamOwned};
 use crate::limits::BULK_BYTES_MAX;
 use crate::resp::reply_bytes;
 
-pub use endpoint::Place;
-pub use reply::Answer;
+pub use endpoint::Endpoint;
+pub use reply::Reply;
 pub use url::Url;
 
 /// Bytes that are read at a time.
@@ -30,7 +30,7 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// Bytes of a line, and of an answer: that of the largest value, and what stands around it.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-const ANSWER_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
+const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
 
 enum Stream {
     Plain(TcpStream),
@@ -76,13 +76,13 @@ impl RespClient {
     ///
     /// # Errors
     /// The socket's.
-    pub fn set_patience(&self, patience: Option<Duration>) -> io::Result<()> {
+    pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match &self.stream {
-            Stream::Plain(stream) => set_patience(stream, patience),
-            Stream::Secured(stream) => set_patience(&stream.sock, patience),
+            Stream::Plain(stream) => set_timeout(stream, timeout),
+            Stream::Secured(stream) => set_timeout(&stream.sock, timeout),
             Stream::Local(stream) => {
-                stream.set_read_timeout(patience)?;
-                stream.set_write_timeout(patience)
+                stream.set_read_timeout(timeout)?;
+                stream.set_write_timeout(timeout)
             }
         }
     }
@@ -102,22 +102,22 @@ impl RespClient {
     /// Sends a request and waits for the answer.
     ///
     /// # Errors
-    /// The connection's. An error that the server answers is an [`Answer`].
-    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Answer> {
+    /// The connection's. An error that the server answers is an [`Reply`].
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
         let mut request = Vec::new();
         encode(args, &mut request);
         self.send(&request)?;
-        self.answer()
+        self.reply()
     }
 
     /// The next answer.
     ///
     /// # Errors
     /// The connection's, its end included.
-    pub fn answer(&mut self) -> io::Result<Answer> {
-        let length = self.await_answer()?;
+    pub fn reply(&mut self) -> io::Result<Reply> {
+        let length = self.await_reply()?;
         let bytes = &self.input[self.taken..self.taken + length];
-        let answer = Answer::read(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        let answer = Reply::read(bytes).ok_or(io::ErrorKind::InvalidData)?;
         self.taken += length;
         Ok(answer)
     }
@@ -125,9 +125,9 @@ impl RespClient {
     /// Takes the next answer, of which only an error is of interest.
     ///
     /// # Errors
-    /// As [`RespClient::answer`].
-    pub fn skip_answer(&mut self) -> io::Result<Option<String>> {
-        let length = self.await_answer()?;
+    /// As [`RespClient::reply`].
+    pub fn skip_reply(&mut self) -> io::Result<Option<String>> {
+        let length = self.await_reply()?;
         let bytes = &self.input[self.taken..self.taken + length];
         let error = match bytes {
             [b'-', text @ .., _, _] => Some(String::from_utf8_lossy(text).into_owned()),
@@ -138,19 +138,19 @@ impl RespClient {
     }
 
     #[inline]
-    fn await_answer(&mut self) -> io::Result<usize> {
+    fn await_reply(&mut self) -> io::Result<usize> {
         loop {
             if let Some(length) = reply_bytes(&self.input[self.taken..]) {
                 return Ok(length);
             }
-            self.fill_to(ANSWER_BYTES_MAX)?;
+            self.fill_to(REPLY_BYTES_MAX)?;
         }
     }
 
     /// The next line, without its end.
     ///
     /// # Errors
-    /// As [`RespClient::answer`].
+    /// As [`RespClient::reply`].
     pub fn line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let rest = &self.input[self.taken..];
@@ -193,7 +193,7 @@ impl RespClient {
     /// Waits for more.
     ///
     /// # Errors
-    /// As [`RespClient::answer`].
+    /// As [`RespClient::reply`].
     pub fn fill(&mut self) -> io::Result<()> {
         if self.taken > 0 {
             self.input.drain(..self.taken);
@@ -214,9 +214,9 @@ impl RespClient {
     }
 }
 
-fn set_patience(stream: &TcpStream, patience: Option<Duration>) -> io::Result<()> {
-    stream.set_read_timeout(patience)?;
-    stream.set_write_timeout(patience)
+fn set_timeout(stream: &TcpStream, timeout: Option<Duration>) -> io::Result<()> {
+    stream.set_read_timeout(timeout)?;
+    stream.set_write_timeout(timeout)
 }
 
 impl Read for Stream {
@@ -252,11 +252,11 @@ impl Read for RespClient {
     }
 }
 
-/// Asks a server for all that it holds: an RDB file comes next. What comes behind that is [`Behind`].
+/// Asks a server for all that it holds: an RDB file comes next. What comes behind that is [`Trailer`].
 ///
 /// # Errors
 /// Why it does not send that, in one line.
-pub fn synchronize(remote: &mut RespClient) -> Result<Behind, String> {
+pub fn synchronize(remote: &mut RespClient) -> Result<Trailer, String> {
     let failed = |error: io::Error| error.to_string();
     // Where a server does not know one of them, it does without.
     remote.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
@@ -269,7 +269,7 @@ pub fn synchronize(remote: &mut RespClient) -> Result<Behind, String> {
 
 /// What follows a file that a server sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Behind {
+pub enum Trailer {
     /// The stream, at once: the file's length was known.
     Stream,
     /// These bytes, which say that the file was whole.
@@ -280,14 +280,14 @@ pub enum Behind {
 ///
 /// # Errors
 /// The server's, or the connection's.
-pub fn await_file(remote: &mut RespClient) -> Result<Behind, String> {
+pub fn await_file(remote: &mut RespClient) -> Result<Trailer, String> {
     loop {
         let line = remote.line().map_err(|error| error.to_string())?;
         return match &line[..] {
             // Signs of life, while it writes the file.
             [] => continue,
-            [b'$', b'E', b'O', b'F', b':', mark @ ..] => Ok(Behind::Mark(mark.to_vec())),
-            [b'$', ..] => Ok(Behind::Stream),
+            [b'$', b'E', b'O', b'F', b':', mark @ ..] => Ok(Trailer::Mark(mark.to_vec())),
+            [b'$', ..] => Ok(Trailer::Stream),
             [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
             other => Err(format!(
                 "an answer that makes no sense: {}",

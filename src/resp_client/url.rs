@@ -2,7 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use super::Place;
+use super::Endpoint;
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -10,7 +10,7 @@ const DEFAULT_PORT: u16 = 6379;
 #[derive(Debug)]
 pub struct Url {
     /// Without TLS: the caller knows the certificates.
-    pub place: Place,
+    pub endpoint: Endpoint,
     pub wants_tls: bool,
     pub db: Option<u64>,
 }
@@ -32,16 +32,16 @@ impl Url {
         let db = db.transpose();
         let db = db.map_err(|_| "invalid URL: only a database number may follow the host")?;
         let has_port = address.contains(':') && !address.ends_with(']');
-        let place = match has_port {
-            true => Place::parse(address),
-            false => Place::parse(&format!("{address}:{DEFAULT_PORT}")),
+        let endpoint = match has_port {
+            true => Endpoint::parse(address),
+            false => Endpoint::parse(&format!("{address}:{DEFAULT_PORT}")),
         };
-        let mut place = place.map_err(|_| "invalid URL: expected HOST[:PORT]")?;
+        let mut endpoint = endpoint.map_err(|_| "invalid URL: expected HOST[:PORT]")?;
         // As in redis-cli, a login without a colon is a password.
         let (user, password) = login.split_once(':').unwrap_or(("", login));
-        (place.user, place.password) = (decode(user)?, decode(password)?);
+        (endpoint.user, endpoint.password) = (decode(user)?, decode(password)?);
         Ok(Some(Url {
-            place,
+            endpoint,
             wants_tls,
             db,
         }))
@@ -62,12 +62,15 @@ mod tests {
     fn urls_are_parsed() {
         let shown = |text| {
             let Url {
-                place,
+                endpoint,
                 wants_tls,
                 db,
             } = Url::parse(text).unwrap().unwrap();
-            let login = (&place.user, &place.password);
-            format!("{} {} {login:?} {wants_tls} {db:?}", place.host, place.port)
+            let login = (&endpoint.user, &endpoint.password);
+            format!(
+                "{} {} {login:?} {wants_tls} {db:?}",
+                endpoint.host, endpoint.port
+            )
         };
         assert_eq!(shown("redis://h"), "h 6379 (None, None) false None");
         assert_eq!(shown("redis://[::1]/"), "::1 6379 (None, None) false None");

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::resp_client::{Place, Url};
+use crate::resp_client::{Endpoint, Url};
 use crate::tls::{self, Shown};
 
 use super::status::ALLOW_PARTIAL;
@@ -130,8 +130,8 @@ impl Arguments {
     /// The same for a server of which other options speak: `--source-user` and its like.
     ///
     /// # Errors
-    /// As [`Arguments::place`].
-    pub fn source(&self, text: &str) -> Result<Place, String> {
+    /// As [`Arguments::endpoint`].
+    pub fn source(&self, text: &str) -> Result<Endpoint, String> {
         self.server(text, SOURCE, SOURCE_PASSWORD)
     }
 
@@ -139,11 +139,11 @@ impl Arguments {
     ///
     /// # Errors
     /// What is wrong with it, or with the files.
-    pub fn place(&self, text: &str) -> Result<Place, String> {
+    pub fn endpoint(&self, text: &str) -> Result<Endpoint, String> {
         self.server(text, "--", PASSWORD)
     }
 
-    fn server(&self, text: &str, prefix: &str, variable: &str) -> Result<Place, String> {
+    fn server(&self, text: &str, prefix: &str, variable: &str) -> Result<Endpoint, String> {
         let url = Url::parse(text)?;
         if url
             .as_ref()
@@ -152,13 +152,13 @@ impl Arguments {
             return Err("a database number in the URL is not supported here".into());
         }
         let wants_tls = url.as_ref().is_some_and(|url| url.wants_tls);
-        let mut place = url.map_or_else(|| Place::parse(text), |url| Ok(url.place))?;
+        let mut endpoint = url.map_or_else(|| Endpoint::parse(text), |url| Ok(url.endpoint))?;
         let own = |name: &str| self.value(&format!("{prefix}{name}"));
-        place.user = own("user").map(Into::into).or(place.user);
-        place.password = own("pass").map(Into::into).or(place.password);
-        place.password = place.password.or_else(|| std::env::var(variable).ok());
+        endpoint.user = own("user").map(Into::into).or(endpoint.user);
+        endpoint.password = own("pass").map(Into::into).or(endpoint.password);
+        endpoint.password = endpoint.password.or_else(|| std::env::var(variable).ok());
         if !wants_tls && own("tls").is_none() {
-            return Ok(place);
+            return Ok(endpoint);
         }
         // Options that belong together come from one side.
         let group = |names: &[&str]| match names.iter().any(|name| own(name).is_some()) {
@@ -179,7 +179,7 @@ impl Arguments {
             }),
         };
         let (file, folder) = (path(trust, "cacert"), path(trust, "cacertdir"));
-        place.tls = Some(tls::client(file, folder, shown)?);
-        Ok(place)
+        endpoint.tls = Some(tls::client(file, folder, shown)?);
+        Ok(endpoint)
     }
 }

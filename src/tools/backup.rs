@@ -1,6 +1,6 @@
 //! `quorate backup`: a snapshot with users and settings, into a folder or a bucket of which the newest stay.
 
-use crate::backup_store::{Metadata, Place};
+use crate::backup_store::{Location, Metadata};
 use crate::catalog::Catalog;
 use crate::rdb::AUX_VERSION;
 
@@ -33,12 +33,12 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     if keep == Some(0) {
         return Err("--keep 0 would keep not even this one".into());
     }
-    let place = Place::at(&arguments.words[0])?;
+    let location = Location::at(&arguments.words[0])?;
     let mut omissions = Omissions::default();
-    let mut source = Source::connect(&arguments.place(from)?, &mut omissions)?;
+    let mut source = Source::connect(&arguments.endpoint(from)?, &mut omissions)?;
     let metadata = metadata(&mut source, &mut omissions)?;
-    let (name, mut target) = place.begin_backup()?;
-    let path = place.path(&name);
+    let (name, mut target) = location.begin_backup()?;
+    let path = location.path(&name);
     let named = |why: String| format!("{}: {why}", path.display());
     if source.sync(source.may_need_valkey_dialect())? >= AUX_VERSION {
         target = metadata.annotate(target);
@@ -49,7 +49,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     // An incomplete backup displaces no older one, unless the user accepts it.
     omissions.conclude(&arguments)?;
     match keep {
-        Some(keep) => Ok(place.keep(keep as usize, &name)?),
+        Some(keep) => Ok(location.keep(keep as usize, &name)?),
         None => Ok(()),
     }
 }

@@ -41,7 +41,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let mut comparison = Comparison {
         tolerance_ms: arguments.number("--ttl-tolerance")?,
         first: Servers::connect(&arguments.source(&arguments.words[0])?)?,
-        second: Servers::connect(&arguments.place(&arguments.words[1])?)?,
+        second: Servers::connect(&arguments.endpoint(&arguments.words[1])?)?,
         keys: 0,
         differences: 0,
         omissions: Omissions::default(),

@@ -1,7 +1,7 @@
 //! One key of a live server, as `DUMP` and the commands around it describe it.
 
 use crate::rdb::{Dialect, Form, read_value, unseal, write_value};
-use crate::resp_client::Answer;
+use crate::resp_client::Reply;
 use crate::value::{EncodingLimits, StreamId, Value};
 
 use super::json_read::parse_id;
@@ -11,7 +11,7 @@ const STREAM_WITHOUT_COUNTERS: u8 = 15;
 
 /// What a server has under a key.
 pub enum Found {
-    KeyMisses,
+    Absent,
     Key(Dump),
     /// With the reason.
     Unreadable(String),
@@ -29,16 +29,16 @@ pub struct Dump {
 
 impl Dump {
     /// From the replies to `DUMP` and `PEXPIRETIME`; or to `PTTL`, which counts from `ttl_base_ms`.
-    pub fn read(payload: Answer, expiry: &Answer, ttl_base_ms: Option<u64>) -> Found {
+    pub fn read(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> Found {
         let mut content = match payload {
-            Answer::Nil => return Found::KeyMisses,
-            Answer::Text(payload) => payload,
+            Reply::Nil => return Found::Absent,
+            Reply::Text(payload) => payload,
             other => return Found::Unreadable(format!("DUMP failed: {}", other.text())),
         };
         let expires_at_ms = match expiry.int() {
             None => return Found::Unreadable(format!("its expiry is unknown: {}", expiry.text())),
             Some(-1) => 0,
-            Some(..0) => return Found::KeyMisses,
+            Some(..0) => return Found::Absent,
             Some(time_ms) => (time_ms as u64 + ttl_base_ms.unwrap_or(0)).max(1),
         };
         let Some((length, dialect)) =
@@ -71,14 +71,14 @@ impl Dump {
     ///
     /// # Errors
     /// `XINFO` is forbidden.
-    pub fn add_stream_counters(&mut self, info: Answer, groups: Answer) -> Result<(), String> {
-        if let Answer::Error(why) = &info
+    pub fn add_stream_counters(&mut self, info: Reply, groups: Reply) -> Result<(), String> {
+        if let Reply::Error(why) = &info
             && why.starts_with("NOPERM")
         {
             return Err(format!("XINFO failed: {why}"));
         }
-        let id = |of: &Answer, name| -> Option<StreamId> { parse_id(&of.field(name)?.text()) };
-        let count = |of: &Answer, name| u64::try_from(of.field(name)?.int()?).ok();
+        let id = |of: &Reply, name| -> Option<StreamId> { parse_id(&of.field(name)?.text()) };
+        let count = |of: &Reply, name| u64::try_from(of.field(name)?.int()?).ok();
         let (Some(Value::Stream(mut stream)), Some(mut added)) =
             (self.value(), count(&info, "entries-added"))
         else {
@@ -92,7 +92,7 @@ impl Dump {
         added = added.max(stream.len() as u64);
         stream.set_ids(last_id, id(&info, "max-deleted-entry-id"), Some(added));
         for listed in groups.items() {
-            let name = listed.field("name").map_or(&[][..], Answer::bytes);
+            let name = listed.field("name").map_or(&[][..], Reply::bytes);
             stream.change_group(name, |group| {
                 if id(listed, "last-delivered-id") == Some(group.last_id) {
                     group.entries_read = count(listed, "entries-read");

@@ -39,7 +39,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let Some(from) = arguments.value("--from") else {
         return Err(format!("--from is required\n\n{USAGE}").into());
     };
-    let (from, path) = (arguments.place(from)?, &arguments.words[0]);
+    let (from, path) = (arguments.endpoint(from)?, &arguments.words[0]);
     let format = format(&arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();

@@ -9,7 +9,7 @@ use crate::backup_store::Metadata;
 use crate::config::Durability;
 use crate::embed::Node;
 use crate::rdb::{Entry, Item, LeftOut};
-use crate::resp_client::{Place, Url};
+use crate::resp_client::{Endpoint, Url};
 
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;
@@ -56,7 +56,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let path = Path::new(&arguments.words[0]);
     match (arguments.value("--to"), arguments.value("--dir")) {
         (Some(to), None) => {
-            let target = arguments.place(to)?;
+            let target = arguments.endpoint(to)?;
             let (mut source, filter) = Source::open(&arguments, path)?;
             mention_users(source.aux());
             source
@@ -113,7 +113,7 @@ pub fn into_directory(
     let node = node.map_err(|error| named(&error))?;
     let load = || {
         node.ready().wait().map_err(|error| named(&error))?;
-        let mut omissions = source.load(arguments, filter, &Place::parse(&socket)?)?;
+        let mut omissions = source.load(arguments, filter, &Endpoint::parse(&socket)?)?;
         finish(&node, source.aux(), &mut omissions)?;
         // With a checkpoint, the first start has no log to replay.
         let saved = node.execute(["SAVE"]).wait();
@@ -164,7 +164,7 @@ impl Source {
                 filter,
             ));
         }
-        let is_address = !path.exists() && !text.contains('/') && Place::parse(text).is_ok();
+        let is_address = !path.exists() && !text.contains('/') && Endpoint::parse(text).is_ok();
         if is_address {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
@@ -189,7 +189,7 @@ impl Source {
         &mut self,
         arguments: &Arguments,
         filter: Filter,
-        target: &Place,
+        target: &Endpoint,
     ) -> Result<Omissions, String> {
         let mut loader = Loader::new(target.connect(TIMEOUT)?, filter)?;
         let (inputs, survey) = match self {

@@ -6,7 +6,7 @@ use crate::clock;
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Dialect, Entry, Form, LeftOut, read_value, seal, version_for, write_value};
 use crate::replicaof::append;
-use crate::resp_client::{Answer, RespClient};
+use crate::resp_client::{Reply, RespClient};
 use crate::value::{EncodingLimits, Value, ValueRef};
 
 use super::filter::Filter;
@@ -176,12 +176,12 @@ impl Loader {
         let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let header = String::from_utf8_lossy(header.trim_ascii());
         match answer {
-            Answer::Error(why)
+            Reply::Error(why)
                 if why.starts_with("ERR Library") && why.ends_with("already exists") =>
             {
                 println!("the target keeps its own function library: {header}");
             }
-            Answer::Error(why) => {
+            Reply::Error(why) => {
                 let reason = format!("function library that the target refuses: {why}");
                 self.omissions().add(&reason, || header.into());
             }

@@ -5,7 +5,7 @@ use std::io;
 
 use crate::limits::RDB_PART_BYTES;
 use crate::resp::{Args, Decoded, Decoder, parse_int};
-use crate::resp_client::{Answer, RespClient, encode};
+use crate::resp_client::{Reply, RespClient, encode};
 
 use super::status::Omissions;
 
@@ -103,7 +103,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Answer, String> {
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Reply, String> {
         self.finish()?;
         self.remote.call(args).map_err(broken)
     }
@@ -115,7 +115,7 @@ impl Pipeline {
     pub fn call_all<'w>(
         &mut self,
         commands: impl Iterator<Item = [&'w [u8]; 2]>,
-    ) -> Result<Vec<Answer>, String> {
+    ) -> Result<Vec<Reply>, String> {
         self.finish()?;
         let (mut requests, mut count) = (Vec::new(), 0);
         for words in commands {
@@ -124,7 +124,7 @@ impl Pipeline {
         }
         self.remote.send(&requests).map_err(broken)?;
         (0..count)
-            .map(|_| self.remote.answer().map_err(broken))
+            .map(|_| self.remote.reply().map_err(broken))
             .collect()
     }
 
@@ -184,7 +184,7 @@ impl Pipeline {
         };
         let mut errors = Vec::new();
         for number in 0..batch.commands {
-            let Some(error) = self.remote.skip_answer().map_err(broken)? else {
+            let Some(error) = self.remote.skip_reply().map_err(broken)? else {
                 continue;
             };
             if FATAL.iter().any(|code| error.starts_with(code)) {

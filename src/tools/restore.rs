@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::backup_store::{Metadata, Place};
+use crate::backup_store::{Location, Metadata};
 use crate::catalog::Catalog;
 use crate::embed::{Error, Node};
 
@@ -38,11 +38,11 @@ fn locate(word: &str) -> Result<PathBuf, String> {
     if is_file || word == "-" {
         return Ok(word.into());
     }
-    let place = Place::at(word)?;
-    let newest = place.backups()?.pop();
+    let location = Location::at(word)?;
+    let newest = location.backups()?.pop();
     let newest = newest.ok_or_else(|| format!("{word}: there is no backup"))?;
     println!("restoring {newest}");
-    Ok(place.path(&newest))
+    Ok(location.path(&newest))
 }
 
 fn apply_metadata(node: &Node, aux: &AuxFields, omissions: &mut Omissions) -> Result<(), String> {

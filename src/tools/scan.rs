@@ -46,7 +46,7 @@ pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
         while let Some(keys) = source.next_keys(&mut scan)? {
             for (key, found) in keys.iter().zip(source.fetch(db, &keys)?) {
                 match found {
-                    Found::KeyMisses => {}
+                    Found::Absent => {}
                     Found::Unreadable(why) => loader.omissions().add_key(&why, db, key),
                     Found::Key(dump) => {
                         bytes += dump.content.len() as u64;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::limits::DATABASES;
-use crate::resp_client::{Answer, Place, RespClient, encode};
+use crate::resp_client::{Endpoint, Reply, RespClient, encode};
 use crate::slot::{SLOTS, slot_of};
 
 use super::dump::{Dump, Found};
@@ -28,7 +28,7 @@ type Libraries = BTreeMap<String, Vec<u8>>;
 
 /// A standalone server, or the masters of a cluster.
 pub struct Servers {
-    seed: Place,
+    seed: Endpoint,
     masters: Vec<Master>,
     /// Empty for a standalone server.
     ranges: Vec<SlotRange>,
@@ -38,7 +38,7 @@ pub struct Servers {
 }
 
 struct Master {
-    place: Place,
+    endpoint: Endpoint,
     remote: RespClient,
     db: u64,
     /// `PEXPIRETIME` came with Redis 7.0.
@@ -67,7 +67,7 @@ impl Servers {
     ///
     /// # Errors
     /// One of them cannot be reached.
-    pub fn connect(seed: &Place) -> Result<Servers, String> {
+    pub fn connect(seed: &Endpoint) -> Result<Servers, String> {
         let mut first = Master::connect(seed.clone())?;
         let mut servers = Servers {
             seed: seed.clone(),
@@ -84,11 +84,12 @@ impl Servers {
         servers.owners.fill(None);
         for (start, end, host, port) in &servers.ranges {
             let mut known = servers.masters.iter();
-            let index = known.position(|one| (&one.place.host, one.place.port) == (host, *port));
+            let index =
+                known.position(|one| (&one.endpoint.host, one.endpoint.port) == (host, *port));
             let index = index.unwrap_or(servers.masters.len());
             if index == servers.masters.len() {
                 let (host, port) = (host.clone(), *port);
-                servers.masters.push(Master::connect(Place {
+                servers.masters.push(Master::connect(Endpoint {
                     host,
                     port,
                     ..seed.clone()
@@ -164,7 +165,7 @@ impl Servers {
         let mut databases = BTreeSet::new();
         for master in &mut self.masters {
             let info = master.call(&["INFO", "keyspace"])?.ok().ok();
-            let text = info.as_ref().map(Answer::text).unwrap_or_default();
+            let text = info.as_ref().map(Reply::text).unwrap_or_default();
             let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
             let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
             // A follower's INFO may lag behind its reads, so the usual databases are always probed.
@@ -190,9 +191,9 @@ impl Servers {
                 }
             }
             if !refused.is_empty() {
-                let (place, doubt) = (&master.place, info.map_or(", if any", |_| ""));
+                let (endpoint, doubt) = (&master.endpoint, info.map_or(", if any", |_| ""));
                 omissions.add_once(&format!(
-                    "the keys of databases {refused:?} of {place}{doubt}: SELECT is refused"
+                    "the keys of databases {refused:?} of {endpoint}{doubt}: SELECT is refused"
                 ));
             }
         }
@@ -208,24 +209,27 @@ impl Servers {
         for master in &mut self.masters {
             let listed = master.call(&["FUNCTION", "LIST", "WITHCODE"])?;
             // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
-            if let Answer::Error(why) = &listed
+            if let Reply::Error(why) = &listed
                 && (master.has_deadlines || !why.starts_with("ERR unknown command"))
             {
-                omissions.add_once(&format!("the functions of {}, if any: {why}", master.place));
+                omissions.add_once(&format!(
+                    "the functions of {}, if any: {why}",
+                    master.endpoint
+                ));
                 return Ok(None);
             }
             for library in listed.items() {
                 let name = library
                     .field("library_name")
-                    .map(Answer::text)
+                    .map(Reply::text)
                     .unwrap_or_default();
-                let code = library.field("library_code").map_or(&[][..], Answer::bytes);
+                let code = library.field("library_code").map_or(&[][..], Reply::bytes);
                 if libraries
                     .entry(name.clone())
                     .or_insert_with(|| code.to_vec())
                     != code
                 {
-                    let example = || format!("'{name}' on {}", master.place);
+                    let example = || format!("'{name}' on {}", master.endpoint);
                     omissions.add("function library that differs between the masters", example);
                 }
             }
@@ -249,7 +253,7 @@ impl Servers {
             words.extend(scan.pattern.iter().flat_map(|pattern| ["MATCH", pattern]));
             let page = master.call(&words)?;
             let [next, names] = page.items() else {
-                return Err(format!("{}: SCAN failed: {}", master.place, page.text()));
+                return Err(format!("{}: SCAN failed: {}", master.endpoint, page.text()));
             };
             keys.extend(names.items().iter().map(|name| name.bytes().to_vec()));
             cursor = next.text();
@@ -284,7 +288,7 @@ impl Servers {
     /// # Errors
     /// A connection's.
     pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Found>, String> {
-        let mut found: Vec<Found> = keys.iter().map(|_| Found::KeyMisses).collect();
+        let mut found: Vec<Found> = keys.iter().map(|_| Found::Absent).collect();
         let mut bytes = 0;
         self.by_master(db, keys, |master, indexes| {
             let expiry = if master.has_deadlines {
@@ -356,10 +360,10 @@ impl<'p> Scan<'p> {
 }
 
 impl Master {
-    fn connect(place: Place) -> Result<Master, String> {
+    fn connect(endpoint: Endpoint) -> Result<Master, String> {
         let mut master = Master {
-            remote: place.connect(TIMEOUT)?,
-            place,
+            remote: endpoint.connect(TIMEOUT)?,
+            endpoint,
             db: 0,
             has_deadlines: false,
         };
@@ -367,7 +371,7 @@ impl Master {
         if probe.starts_with("NOAUTH") {
             return Err(format!(
                 "{}: {probe} (--help has the options for credentials)",
-                master.place
+                master.endpoint
             ));
         }
         // Only an error about the command counts: the key may be forbidden, or on another node.
@@ -375,9 +379,9 @@ impl Master {
         Ok(master)
     }
 
-    fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Answer, String> {
+    fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Reply, String> {
         let answer = self.remote.call(words);
-        answer.map_err(|error| format!("{}: {error}", self.place))
+        answer.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     /// Pipelines each of the commands for each key.
@@ -385,7 +389,7 @@ impl Master {
         &mut self,
         commands: &[&str],
         keys: impl ExactSizeIterator<Item = &'k Vec<u8>>,
-    ) -> Result<Vec<Answer>, String> {
+    ) -> Result<Vec<Reply>, String> {
         let (count, mut requests) = (keys.len() * commands.len(), Vec::new());
         for key in keys {
             for command in commands {
@@ -393,8 +397,8 @@ impl Master {
             }
         }
         let sent = self.remote.send(&requests);
-        let answers = sent.and_then(|()| (0..count).map(|_| self.remote.answer()).collect());
-        answers.map_err(|error| format!("{}: {error}", self.place))
+        let answers = sent.and_then(|()| (0..count).map(|_| self.remote.reply()).collect());
+        answers.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     fn select(&mut self, db: u64) -> Result<bool, String> {
@@ -406,7 +410,7 @@ impl Master {
             && let Err(why) = self.call(&["SELECT", &db.to_string()])?.ok()
         {
             if !why.starts_with("ERR") && !why.starts_with("NOPERM") {
-                return Err(format!("{}: {why}", self.place));
+                return Err(format!("{}: {why}", self.endpoint));
             }
             if why.contains("out of range") || why.contains("cluster mode") {
                 return Ok(Selected::NoSuchDatabase);
@@ -415,7 +419,7 @@ impl Master {
                 return Ok(Selected::Refused);
             }
             // A new connection is there without asking.
-            self.remote = self.place.connect(TIMEOUT)?;
+            self.remote = self.endpoint.connect(TIMEOUT)?;
         }
         self.db = db;
         Ok(Selected::Yes)
@@ -434,26 +438,27 @@ impl Master {
     }
 
     /// Sorted by slot.
-    fn slot_ranges(&mut self, seed: &Place) -> Result<Vec<SlotRange>, String> {
+    fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotRange>, String> {
         let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
-        let slots = slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.place))?;
+        let slots =
+            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.endpoint))?;
         let ranges = slots.items().iter().map(|range| slot_range(range, seed));
         let ranges: Option<Vec<SlotRange>> = ranges.collect();
         let mut ranges =
-            ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.place))?;
+            ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.endpoint))?;
         ranges.sort();
         Ok(ranges)
     }
 }
 
-fn slot_range(range: &Answer, seed: &Place) -> Option<SlotRange> {
+fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotRange> {
     let [start, end, master, ..] = range.items() else {
         return None;
     };
     let [host, port, rest @ ..] = master.items() else {
         return None;
     };
-    let slot = |slot: &Answer| {
+    let slot = |slot: &Reply| {
         usize::try_from(slot.int()?)
             .ok()
             .filter(|slot| *slot < SLOTS)

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::rdb::{FileReader, Item};
-use crate::resp_client::{Answer, Place, RespClient, synchronize};
+use crate::resp_client::{Endpoint, Reply, RespClient, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
 
 use super::servers::info_field;
@@ -60,20 +60,20 @@ impl Source {
     ///
     /// # Errors
     /// The connection's.
-    pub fn connect(place: &Place, omissions: &mut Omissions) -> Result<Source, String> {
+    pub fn connect(endpoint: &Endpoint, omissions: &mut Omissions) -> Result<Source, String> {
         let mut source = Source {
-            remote: place.connect(TIMEOUT)?,
+            remote: endpoint.connect(TIMEOUT)?,
             product: Product::Other,
-            name: place.to_string(),
+            name: endpoint.to_string(),
             info: None,
         };
         let eventual = match source.call(&["REPLCONF", EVENTUAL_DATABASES_QUERY, "?"])? {
-            Answer::Error(_) => String::new(),
+            Reply::Error(_) => String::new(),
             // An older release accepts every option.
             answer if answer.bytes() == b"OK" => {
                 source.product = Product::OlderQuorate;
                 let answer = source.call(&["CONFIG", "GET", "eventual-databases"])?;
-                answer.items().get(1).map_or(String::new(), Answer::text)
+                answer.items().get(1).map_or(String::new(), Reply::text)
             }
             answer => {
                 source.product = Product::Quorate;
@@ -91,18 +91,18 @@ impl Source {
         Ok(source)
     }
 
-    /// Sends a command. An error reply is an [`Answer`].
+    /// Sends a command. An error reply is an [`Reply`].
     ///
     /// # Errors
     /// The connection's.
-    pub fn call(&mut self, words: &[&str]) -> Result<Answer, String> {
+    pub fn call(&mut self, words: &[&str]) -> Result<Reply, String> {
         let answer = self.remote.call(words);
         answer.map_err(|error| format!("{}: {error}", self.name))
     }
 
     /// A node answers a read once it has applied every acknowledged write, so the snapshot then has them all.
     fn check_current(&mut self, omissions: &mut Omissions) -> Result<(), String> {
-        if let Answer::Error(why) = self.call(&["DBSIZE"])?
+        if let Reply::Error(why) = self.call(&["DBSIZE"])?
             && !why.starts_with("NOPERM")
         {
             omissions.add("recent writes, if this node lags behind", || why);

@@ -57,7 +57,16 @@ const RUNNER: &str = "src/command/runner.rs";
 fn one_place_runs_commands() {
     let (mut calls, mut places) = (0, Vec::new());
     // Below `command` there are handlers of other things.
-    let knowing = ["command", "shard", "node", "embed", "server", "http"];
+    let knowing = [
+        "command",
+        "shard",
+        "node",
+        "inprocess",
+        "assembly",
+        "embed",
+        "server",
+        "http",
+    ];
     for file in sources("src") {
         if !knowing.contains(&file.module()) {
             continue;

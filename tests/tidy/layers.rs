@@ -44,10 +44,12 @@ const RANKS: &[(&str, u32)] = &[
     ("node", 9),
     ("replicaof", 10),
     ("server", 10),
-    ("embed", 11),
-    ("http", 12),
-    ("tools", 12),
-    ("main", 13),
+    ("inprocess", 11),
+    ("assembly", 12),
+    ("embed", 13),
+    ("http", 14),
+    ("tools", 14),
+    ("main", 15),
 ];
 
 /// The same for what lies in `src/node/`.

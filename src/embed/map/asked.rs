@@ -7,10 +7,7 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 
 use crate::config::{Consistency, Durability};
-
-use super::super::call::Call;
-use super::super::error::Error;
-use super::super::wait;
+use crate::inprocess::{Call, Error, wait};
 
 /// Levels of a call, where they differ from the node's.
 #[derive(Clone, Copy, Default, Debug)]

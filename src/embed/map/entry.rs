@@ -5,7 +5,8 @@ use std::fmt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::error::Error;
+use crate::inprocess::Error;
+
 use super::Map;
 use super::asked::Asked;
 use super::codec::{Codec, MessagePack};

@@ -20,10 +20,9 @@ use serde::de::DeserializeOwned;
 
 use asked::Levels;
 
-use super::error::Error;
-use super::handle::Node;
-use super::reply::Reply;
-use super::wait;
+use crate::inprocess::{Error, Reply, wait};
+
+use super::node::Node;
 
 pub use asked::Asked;
 pub use codec::{Codec, CodecError, MessagePack};

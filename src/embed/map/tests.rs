@@ -3,8 +3,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::*;
 use crate::config::{Consistency, Durability};
+
+use super::*;
 
 fn node() -> (tempfile::TempDir, Node) {
     let folder = tempfile::tempdir().unwrap();

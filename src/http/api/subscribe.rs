@@ -12,13 +12,14 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::{Interval, interval};
 
-use crate::embed::{Reply, parse};
+use crate::embed::Reply;
 use crate::http::answer::{Outcome, Refusal, with_type};
 use crate::http::body::Pieces;
 use crate::http::json;
 use crate::http::limits::HTTP_BEAT_S;
 use crate::http::query::Manner;
 use crate::http::session::HttpSession;
+use crate::inprocess::parse;
 use crate::resp::reply_bytes;
 
 use super::Asked;

@@ -13,7 +13,7 @@ mod checks;
 
 use std::time::{Duration, Instant};
 
-use crate::resp_client::{Answer, Place, RespClient};
+use crate::resp_client::{Endpoint, Reply, RespClient};
 
 use super::arguments::Arguments;
 use super::status::{ALLOW_PARTIAL, Failure};
@@ -46,25 +46,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const REJECTIONS: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
 
 struct Server {
-    place: Place,
+    endpoint: Endpoint,
     remote: RespClient,
 }
 
 impl Server {
-    fn connect(place: Place) -> Result<Server, String> {
-        let remote = place.connect(TIMEOUT)?;
-        Ok(Server { place, remote })
+    fn connect(endpoint: Endpoint) -> Result<Server, String> {
+        let remote = endpoint.connect(TIMEOUT)?;
+        Ok(Server { endpoint, remote })
     }
 
-    /// An error reply is an [`Answer`].
-    fn call(&mut self, words: &[&str]) -> Result<Answer, String> {
+    /// An error reply is an [`Reply`].
+    fn call(&mut self, words: &[&str]) -> Result<Reply, String> {
         let answer = self.remote.call(words);
-        answer.map_err(|error| format!("{}: {error}", self.place))
+        answer.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     fn ask(&mut self, words: &[&str]) -> Result<String, String> {
         let answer = self.call(words)?.ok();
-        let answer = answer.map_err(|error| format!("{}: {}: {error}", self.place, words[0]))?;
+        let answer = answer.map_err(|error| format!("{}: {}: {error}", self.endpoint, words[0]))?;
         Ok(answer.text())
     }
 
@@ -94,7 +94,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let arguments = Arguments::read(args, 2, &["--source-tls"], &["--hold"], USAGE)?;
     let hold = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
     let source = arguments.source(&arguments.words[0])?;
-    let target = arguments.place(&arguments.words[1])?;
+    let target = arguments.endpoint(&arguments.words[1])?;
     let mut cutover = Cutover {
         source: Server::connect(source.clone())?,
         target: Server::connect(target.clone())?,
@@ -108,7 +108,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let paused = Instant::now();
     let pause = ["CLIENT", "PAUSE", &hold.as_millis().to_string(), "WRITE"];
     let answer = cutover.source.call(&pause);
-    if let Answer::Error(error) = answer.map_err(|why| cutover.abort(&why))? {
+    if let Reply::Error(error) = answer.map_err(|why| cutover.abort(&why))? {
         return Err(format!("{source}: CLIENT PAUSE: {error}\nNothing was changed.").into());
     }
     let checked = cutover.catch_up(paused);
@@ -165,12 +165,12 @@ impl Cutover {
         if !self.asks_leader || address.is_empty() || raft.text("raft_role") == "leader" {
             return Ok(());
         }
-        let leader = Place::parse(address).and_then(|Place { host, port, .. }| {
-            let place = self.target.place.clone();
-            let mut leader = Server::connect(Place {
+        let leader = Endpoint::parse(address).and_then(|Endpoint { host, port, .. }| {
+            let endpoint = self.target.endpoint.clone();
+            let mut leader = Server::connect(Endpoint {
                 host,
                 port,
-                ..place
+                ..endpoint
             })?;
             // Behind address translation, another server may have that address.
             match leader.info("raft")?.text("raft_cluster_id") == raft.text("raft_cluster_id") {
@@ -270,7 +270,7 @@ impl Cutover {
 
     /// Lifts the pause, and adds the outcome to the reason for that.
     fn abort(&self, why: &str) -> String {
-        let source = &self.source.place;
+        let source = &self.source.endpoint;
         // The first connection may be broken, or owe a reply.
         let connected = Server::connect(source.clone());
         match connected.and_then(|mut server| server.ask(&["CLIENT", "UNPAUSE"])) {
@@ -287,17 +287,17 @@ impl Cutover {
         let timeout = self
             .target
             .remote
-            .set_patience(Some(left.max(POLL_INTERVAL)));
+            .set_timeout(Some(left.max(POLL_INTERVAL)));
         timeout.map_err(|error| self.abort(&error.to_string()))?;
         let why = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
-            Ok(Answer::Error(error)) if REJECTIONS.iter().any(|code| error.starts_with(code)) => {
-                return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.place)));
+            Ok(Reply::Error(error)) if REJECTIONS.iter().any(|code| error.starts_with(code)) => {
+                return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
             }
-            Ok(Answer::Error(why)) | Err(why) => why,
+            Ok(Reply::Error(why)) | Err(why) => why,
             Ok(_) => return Ok(()),
         };
         // It may have run: then writes at the source would be lost.
-        let (source, target) = (&self.source.place, &self.target.place);
+        let (source, target) = (&self.source.endpoint, &self.target.endpoint);
         Err(format!(
             "{why}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
              before the pause at {source} ends, {} seconds after it began. If {target} still follows, CLIENT \

@@ -1,4 +1,4 @@
-//! Several calls at a time.
+//! A batch of calls that are enqueued together.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,8 +12,8 @@ use super::error::Error;
 use super::reply::Reply;
 use super::wait;
 
-/// Calls that are sent together, from [`Node::execute_all`](super::Node::execute_all) and
-/// [`Session::execute_all`](super::Session::execute_all): for many small ones, that costs a part of what each by
+/// Calls that are sent together, from [`Node::execute_all`](crate::embed::Node::execute_all) and
+/// [`Session::execute_all`](crate::embed::Session::execute_all): for many small ones, that costs a part of what each by
 /// itself would. Their answers come together, in the order of the commands. A future of any executor, or
 /// [waited for](Calls::wait) by a thread.
 ///
@@ -31,7 +31,7 @@ pub struct Calls {
 }
 
 impl Calls {
-    pub(super) fn new(calls: Vec<Call>) -> Calls {
+    pub(crate) fn new(calls: Vec<Call>) -> Calls {
         Calls {
             answers: Vec::with_capacity(calls.len()),
             calls,
@@ -63,9 +63,9 @@ impl Calls {
         let is_new = |call: &&mut Call| matches!(call.stage, Stage::New(..));
         let mut left: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
         while let Some(Stage::New(first, _)) = left.first().map(|call| &call.stage) {
-            let (lane, session) = (first.lane().clone(), first.session());
+            let (queue, session) = (first.queue().clone(), first.session());
             let is_same = |call: &&mut Call| match &call.stage {
-                Stage::New(origin, _) => Arc::ptr_eq(origin.lane(), &lane),
+                Stage::New(origin, _) => Arc::ptr_eq(origin.queue(), &queue),
                 _ => false,
             };
             let (together, others): (Vec<_>, Vec<_>) = left.into_iter().partition(is_same);
@@ -83,7 +83,7 @@ impl Calls {
                 };
             }
             // The core has stopped.
-            for refused in lane.push_all(session, pending).into_iter().flatten() {
+            for refused in queue.push_all(session, pending).into_iter().flatten() {
                 refused.answer(Err(Error::stopped()));
             }
         }

@@ -1,4 +1,4 @@
-//! Why a call has no reply.
+//! The errors of a call, classified by whether a retry is safe.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ impl Error {
     }
 
     /// Sorts an error reply by its code word.
-    pub(super) fn from_reply(text: String) -> Error {
+    pub(crate) fn from_reply(text: String) -> Error {
         match text.split(' ').next().unwrap_or_default() {
             "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "MOVED" | "MISCONF" => Error::Unavailable(text),
             "UNCERTAIN" => Error::Uncertain(text),
@@ -45,12 +45,12 @@ impl Error {
     }
 
     /// The core was to stop and had not begun with the call.
-    pub(super) fn stopped() -> Error {
+    pub(crate) fn stopped() -> Error {
         Error::from_reply(crate::error::Unavailable::Stopping.to_string())
     }
 
     /// The core ended while the call was under way.
-    pub(super) fn abandoned() -> Error {
+    pub(crate) fn abandoned() -> Error {
         Error::Uncertain("UNCERTAIN the node stopped while the command was under way".into())
     }
 }

@@ -1,23 +1,24 @@
-//! What a node tells an application of itself without being asked.
+//! Node state that the Raft core publishes for other threads: role, cluster view and users.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use crate::acl::Users;
-use crate::node::{ClusterCounters, ClusterView, DigestView, Indexes};
+use crate::config::Config;
+use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
 use crate::raft::Role;
 use crate::server::Everywhere;
 
-use super::backups::Backups;
-use super::following::Followed;
+use super::backup_scheduler::BackupScheduler;
+use super::replicaof_thread::ReplicaofState;
 
 /// How the Raft core saw the cluster last.
-pub(super) struct Published {
+pub(crate) struct NodeState {
     leads: AtomicBool,
     view: Mutex<ClusterView>,
-    pub followed: Arc<Followed>,
-    pub backups: Arc<Backups>,
+    pub replicaof: Arc<ReplicaofState>,
+    pub backups: Arc<BackupScheduler>,
     /// The clients' connections.
     pub everywhere: Everywhere,
     users: Mutex<Arc<Users>>,
@@ -25,11 +26,11 @@ pub(super) struct Published {
     watching: Mutex<Vec<Waker>>,
 }
 
-impl Default for Published {
+impl Default for NodeState {
     fn default() -> Self {
-        Published {
+        NodeState {
             leads: AtomicBool::new(false),
-            followed: Arc::default(),
+            replicaof: Arc::default(),
             backups: Arc::default(),
             everywhere: Everywhere::default(),
             view: Mutex::new(ClusterView {
@@ -57,7 +58,7 @@ impl Default for Published {
     }
 }
 
-impl Published {
+impl NodeState {
     fn lock(&self) -> MutexGuard<'_, ClusterView> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -66,14 +67,28 @@ impl Published {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Raft core: how it sees the cluster now.
-    pub fn publish(&self, leads: bool, view: Option<ClusterView>, users: &Arc<Users>) {
-        self.lock_users().clone_from(users);
-        if let Some(view) = view {
+    /// Publishes the Raft core's state, and hands the backup scheduler a snapshot if it waits for one
+    /// and the node `serves`.
+    pub fn publish(&self, engine: &Engine, serves: bool) {
+        let leads = engine.leads();
+        self.lock_users().clone_from(engine.users());
+        if let Some(view) = engine.cluster_view() {
             *self.lock() = view;
         }
         self.leads.store(leads, Ordering::Release);
         self.wake();
+        self.replicaof
+            .tell(leads, engine.source(), engine.cluster_version());
+        if serves && let Some(request) = self.backups.tell(leads) {
+            // The send fails only if the scheduler has ended.
+            engine.back_up(move |pipe| drop(request.send(pipe)));
+        }
+    }
+
+    /// Passes the settings on to the background threads.
+    pub fn configure(&self, config: &Config) {
+        self.replicaof.configure(config);
+        self.backups.configure(config);
     }
 
     /// Wakes `waker` once there is another view, or the node has stopped.
@@ -99,7 +114,7 @@ impl Published {
         let mut view = self.lock();
         (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);
         self.leads.store(false, Ordering::Release);
-        self.followed.end();
+        self.replicaof.end();
         self.backups.end();
         drop(view);
         self.wake();

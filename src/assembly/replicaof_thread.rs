@@ -1,4 +1,4 @@
-//! The thread that follows another server while this node leads, see [`follow`](crate::replicaof).
+//! The thread that replicates from a `REPLICAOF` source while this node leads; see [`crate::replicaof`].
 
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -8,18 +8,14 @@ use crate::catalog::{Dropped, Source};
 use crate::client::FollowReport;
 use crate::command::FOLLOW;
 use crate::config::{Config, Durability};
+use crate::inprocess::{Call, CallQueue, Origin, Reply, Request};
 use crate::replicaof::{Applied, Cluster, follow_sources};
-use crate::resp_client::Place;
+use crate::resp_client::Endpoint;
 use crate::tls::{self, Shown};
-
-use super::call::{Call, Origin};
-use super::lane::Lane;
-use super::reply::Reply;
-use super::request::Request;
 
 /// What the thread and the Raft core tell each other.
 #[derive(Default)]
-pub(super) struct Followed {
+pub(crate) struct ReplicaofState {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -34,7 +30,7 @@ struct State {
     has_ended: bool,
 }
 
-impl Followed {
+impl ReplicaofState {
     /// Each change leaves the state whole: a poisoned lock does no harm.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -67,13 +63,13 @@ impl Followed {
 }
 
 /// The thread's view.
-pub(super) struct Following {
-    pub followed: Arc<Followed>,
+pub(crate) struct ReplicaofThread {
+    pub replicaof: Arc<ReplicaofState>,
     /// By which it writes.
-    pub lane: Arc<Lane>,
+    pub queue: Arc<CallQueue>,
 }
 
-impl Following {
+impl ReplicaofThread {
     /// Begins to wait for something to follow.
     ///
     /// # Errors
@@ -84,10 +80,10 @@ impl Following {
     }
 }
 
-impl Cluster for Following {
+impl Cluster for ReplicaofThread {
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
         let begun = Instant::now();
-        let mut state = self.followed.lock();
+        let mut state = self.replicaof.lock();
         let number = state.source.as_ref().map(|source| source.number);
         loop {
             let left = at_least.saturating_sub(begun.elapsed());
@@ -99,9 +95,9 @@ impl Cluster for Following {
                 Some(source) if left.is_zero() || Some(source.number) != number => {
                     return Some(source);
                 }
-                Some(_) => self.followed.changed.wait_timeout(state, left),
+                Some(_) => self.replicaof.changed.wait_timeout(state, left),
                 None => {
-                    let waited = self.followed.changed.wait(state);
+                    let waited = self.replicaof.changed.wait(state);
                     state = waited.unwrap_or_else(PoisonError::into_inner);
                     continue;
                 }
@@ -111,19 +107,19 @@ impl Cluster for Following {
     }
 
     fn still_follows(&self, source: &Source) -> bool {
-        let state = self.followed.lock();
+        let state = self.replicaof.lock();
         let is_same = |now: &Arc<Source>| now.number == source.number && now.is_followed();
         state.leads && !state.has_ended && state.source.as_ref().is_some_and(is_same)
     }
 
     fn version(&self) -> u16 {
-        self.followed.lock().cluster_version
+        self.replicaof.lock().cluster_version
     }
 
-    fn way_in(&self, source: &Source) -> Result<Place, String> {
-        let config = self.followed.lock().config.clone();
+    fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
+        let config = self.replicaof.lock().config.clone();
         let (user, password) = config.source_login();
-        let mut place = Place {
+        let mut endpoint = Endpoint {
             host: source.host.clone(),
             port: source.port,
             user: user.map(Into::into),
@@ -144,9 +140,9 @@ impl Cluster for Following {
                 given(texts.authorities_file),
                 given(texts.authorities_folder),
             );
-            place.tls = Some(tls::client(file, folder, shown)?);
+            endpoint.tls = Some(tls::client(file, folder, shown)?);
         }
-        Ok(place)
+        Ok(endpoint)
     }
 
     fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
@@ -155,7 +151,7 @@ impl Cluster for Following {
             true => Durability::High,
             false => Durability::Low,
         };
-        let call = Call::new(Origin::Lane(self.lane.clone()), request).with(level);
+        let call = Call::new(Origin::Standalone(self.queue.clone()), request).with(level);
         let reply = call.wait().map_err(|error| error.to_string())?;
         let [Reply::Int(failed), first, rest @ ..] = reply.items() else {
             return Err("a step that was answered with something else".into());
@@ -172,6 +168,6 @@ impl Cluster for Following {
     }
 
     fn report(&self, change: &mut dyn FnMut(&mut FollowReport)) {
-        change(&mut self.followed.lock().report);
+        change(&mut self.replicaof.lock().report);
     }
 }

@@ -1,36 +1,26 @@
-//! What an application holds of its node.
+//! The application's handle to its node.
 
 use std::fmt;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
-use crossbeam::channel::Sender;
-
 use crate::acl::Users;
-use crate::changes::FeedWriter;
+use crate::assembly::{self, Ending, Handle, Parts, Running};
 use crate::command::Spec;
 use crate::config::Consistency;
 use crate::error::Fatal;
-use crate::layout::Layout;
-use crate::node::{ClusterView, Event};
-use crate::server::{ConnectionEvents, HandoffQueue};
+use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request, wait};
+use crate::node::ClusterView;
+use crate::server::ConnectionEvents;
 use crate::slot::{shard_of, slot_of};
 
 use super::builder::Builder;
-use super::call::{Call, Origin};
-use super::calls::Calls;
 use super::changes::Changes;
-use super::ending::{Ending, Progress};
-use super::error::Error;
-use super::lane::Lane;
-use super::published::Published;
-use super::request::Request;
 use super::session::Session;
-use super::wait;
 use super::watch::Watch;
 
 /// A node that runs inside this process: an engine of its own cores, log and data, alone or as a
@@ -39,27 +29,16 @@ use super::watch::Watch;
 /// A handle, cheap to clone and usable from any thread. When the last one is dropped, and the last
 /// [`Session`], the node is asked to stop; [`Node::stop`] also tells when it has.
 #[derive(Clone)]
-pub struct Node(Arc<Shared>);
+pub struct Node(Arc<Handle>);
 
-struct Shared {
-    /// By core.
-    lanes: Vec<Arc<Lane>>,
-    /// Where connections begin, by core.
-    handoffs: Vec<HandoffQueue>,
-    layout: Layout,
-    events: Sender<Event>,
-    progress: Arc<Progress>,
-    published: Arc<Published>,
-    changes: Option<FeedWriter>,
-    /// Shares out what may go to any core.
-    shard_next: AtomicUsize,
-}
-
-impl Drop for Shared {
-    fn drop(&mut self) {
-        // It has stopped by itself when nobody listens.
-        let _ = self.events.send(Event::StopAsked);
-    }
+/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node
+/// takes calls at once, and answers them when it serves.
+///
+/// # Errors
+/// The directory cannot be used, or the process has no descriptors or threads left.
+pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
+    let (handle, running) = assembly::start(parts)?;
+    Ok((Node(Arc::new(handle)), running))
 }
 
 impl Node {
@@ -68,33 +47,12 @@ impl Node {
     /// # Errors
     /// The node has ended instead.
     pub(super) fn wait_begun(&self) -> Result<(), Fatal> {
-        self.0.progress.wait_begun(self.0.layout.cores)
+        self.0.lifecycle.wait_begun(self.0.layout.cores)
     }
 
     /// Begins to describe a node.
     pub fn builder() -> Builder {
         Builder::default()
-    }
-
-    pub(super) fn new(
-        lanes: Vec<Arc<Lane>>,
-        handoffs: Vec<HandoffQueue>,
-        layout: Layout,
-        events: Sender<Event>,
-        progress: Arc<Progress>,
-        published: Arc<Published>,
-        changes: Option<FeedWriter>,
-    ) -> Node {
-        Node(Arc::new(Shared {
-            lanes,
-            handoffs,
-            layout,
-            events,
-            progress,
-            published,
-            changes,
-            shard_next: AtomicUsize::new(0),
-        }))
     }
 
     /// A command with its arguments, its name first: any that a server has, but those that mean a
@@ -114,8 +72,8 @@ impl Node {
         });
         match checked {
             Ok((request, spec)) => {
-                let lane = self.lane_of(&request, spec).clone();
-                Call::new(Origin::Lane(lane), request)
+                let queue = self.queue_of(&request, spec).clone();
+                Call::new(Origin::Standalone(queue), request)
             }
             Err(error) => Call::refused(error),
         }
@@ -131,14 +89,14 @@ impl Node {
     }
 
     /// Where the command's key lies, so that a read need not go on to another core.
-    fn lane_of(&self, request: &Request, spec: Option<&Spec>) -> &Arc<Lane> {
+    fn queue_of(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
         let shards = self.0.layout.shards;
         let shard = match spec {
             _ if shards == 1 => 0,
             Some(spec) if spec.is_single_key() => shard_of(slot_of(request.args().get(1)), shards),
             _ => self.next_shard(),
         };
-        &self.0.lanes[self.0.layout.core_of(shard)]
+        &self.0.queues[self.0.layout.core_of(shard)]
     }
 
     fn next_shard(&self) -> usize {
@@ -148,7 +106,7 @@ impl Node {
     /// Begins a session: calls in order, transactions, levels of their own.
     pub fn session(&self) -> Session {
         let core = self.0.layout.core_of(self.next_shard());
-        Session::new(self.clone(), self.0.lanes[core].clone())
+        Session::new(self.clone(), self.0.queues[core].clone())
     }
 
     /// Connects as a client does, without a port: for what has more than one reply (`SUBSCRIBE`,
@@ -166,7 +124,7 @@ impl Node {
 
     /// The users and their rules, as this node knew them a moment ago.
     pub fn users(&self) -> Arc<Users> {
-        self.0.published.users()
+        self.0.node_state.users()
     }
 
     /// Waits until the cluster answers through this node: it has its data, is reached by a leader
@@ -185,13 +143,13 @@ impl Node {
     /// Whether this node leads, and a quorum hears it, as it knew a moment ago. For decisions that
     /// must not be made twice, write something instead.
     pub fn is_leader(&self) -> bool {
-        self.0.published.leads()
+        self.0.node_state.leads()
     }
 
     /// How this node saw its cluster at most some 100 ms ago: its own id and role, the leader, the
     /// members with their addresses. The role is `Down` once it has stopped.
     pub fn cluster(&self) -> ClusterView {
-        self.0.published.view()
+        self.0.node_state.view()
     }
 
     /// What happens to the cluster from now on, beginning with how it is.
@@ -201,7 +159,7 @@ impl Node {
 
     /// Clients' connections that come and go from now on.
     pub(super) fn watch_connections(&self) -> Arc<ConnectionEvents> {
-        self.0.published.everywhere.watch()
+        self.0.node_state.everywhere.watch()
     }
 
     /// What happens to keys from a log index on, or from now on where it is 0: see [`Changes`].
@@ -218,26 +176,25 @@ impl Node {
     }
 
     pub(super) fn wake_at_next_view(&self, waker: &Waker) {
-        self.0.published.wake_at_next(waker);
+        self.0.node_state.wake_at_next(waker);
     }
 
     /// Stops the node. Calls not yet taken by their core are refused; those under way have two
     /// seconds to end; further ones are refused. Every future resolves. What was acknowledged stays
     /// in its directory, from where a node may be started again once the [`Ending`] has resolved.
     pub fn stop(&self) -> Ending {
-        // It has stopped already when nobody listens.
-        let _ = self.0.events.send(Event::StopAsked);
+        self.0.stop();
         self.ended()
     }
 
     /// Whether it has stopped or failed.
     pub fn has_ended(&self) -> bool {
-        self.0.progress.ended().is_some()
+        self.0.lifecycle.ended().is_some()
     }
 
     /// The node's end, of whatever cause: how an application learns that it failed.
     pub fn ended(&self) -> Ending {
-        Ending::of(self.0.progress.clone())
+        Ending::of(self.0.lifecycle.clone())
     }
 }
 
@@ -287,7 +244,7 @@ impl Future for Ready {
             // stopped meanwhile, the next probe says so.
             let again = error.text().starts_with("CLUSTERDOWN");
             if !again && !matches!(error, Error::Uncertain(_)) {
-                let ended = self.node.0.progress.ended();
+                let ended = self.node.0.lifecycle.ended();
                 let why = ended.and_then(Result::err).unwrap_or(error);
                 return Poll::Ready(Err(why));
             }

@@ -1,4 +1,4 @@
-//! A request as it goes from an application to a core.
+//! The owned request of a call, and the commands that calls may not send.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ const OF_SESSIONS: &[&str] = &[
 ];
 
 /// A request, with levels of its own where it has any.
-pub(super) struct Request {
+pub(crate) struct Request {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     /// Its command, where that has no name that somebody could say.
@@ -53,7 +53,7 @@ pub(super) struct Request {
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
     /// Where the person is who makes it, if that is not the application itself.
-    pub guest: Option<Arc<str>>,
+    pub proxied: Option<Arc<str>>,
     /// No user's rules bind it, whoever makes it.
     pub is_own: bool,
 }
@@ -92,7 +92,7 @@ impl Request {
             internal: None,
             consistency: None,
             durability: None,
-            guest: None,
+            proxied: None,
             is_own: false,
         })
     }
@@ -119,7 +119,7 @@ impl Request {
             internal: by_id(id),
             consistency: None,
             durability: None,
-            guest: None,
+            proxied: None,
             is_own: false,
         })
     }

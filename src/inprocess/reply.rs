@@ -1,4 +1,4 @@
-//! What a call is answered with.
+//! The owned reply of a call.
 
 /// A command's reply, owning all of it. Shapes are those of RESP3: what is a map or a set there is
 /// one here.
@@ -18,7 +18,7 @@ pub enum Reply {
     /// Keys with their values, in the order of the reply.
     Map(Vec<(Reply, Reply)>),
     /// An error among other replies: of one command of a transaction. By itself, an error is an
-    /// [`Error`](super::Error).
+    /// [`Error`](crate::embed::Error).
     Error(String),
 }
 

@@ -1,5 +1,5 @@
-//! Where calls wait for their core: a line for those that stand by themselves, one for each
-//! session. What an application's threads and a core have in common.
+//! The queue of calls from application threads to one core: one FIFO for standalone calls, and one for
+//! each session.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,45 +11,45 @@ use super::call::{Pending, Taken};
 use super::error::Error;
 
 /// Fewer calls than this that nobody waits for any more are left in a line.
-const GONE_KEPT: usize = 64;
+const ABANDONED_KEPT: usize = 64;
 
 /// One core's lines.
 #[derive(Default)]
-pub(super) struct Lane {
-    lines: Mutex<Lines>,
+pub(crate) struct CallQueue {
+    queues: Mutex<Queues>,
     /// Something was put in line since the core looked.
     has_work: AtomicBool,
     doorbell: OnceLock<Doorbell>,
 }
 
 #[derive(Default)]
-struct Lines {
+struct Queues {
     closed: bool,
-    calls: Line,
-    sessions: HashMap<u64, SessionLine>,
+    calls: Fifo,
+    sessions: HashMap<u64, SessionFifo>,
     /// Sessions to look at, each once.
     ready: VecDeque<u64>,
     session_next: u64,
 }
 
 #[derive(Default)]
-struct Line {
+struct Fifo {
     calls: VecDeque<Arc<Pending>>,
     /// Those of them whose futures were dropped.
     gone: usize,
 }
 
 #[derive(Default)]
-struct SessionLine {
-    line: Line,
+struct SessionFifo {
+    fifo: Fifo,
     is_ready: bool,
     ended: bool,
 }
 
 /// The core's side while it takes calls.
-pub(super) trait Taker {
+pub(crate) trait Taker {
     /// How many calls it has room for: of a session, or standing by themselves.
-    fn room(&self, session: Option<u64>) -> usize;
+    fn capacity(&self, session: Option<u64>) -> usize;
 
     fn take(&mut self, session: Option<u64>, taken: Taken);
 
@@ -57,7 +57,7 @@ pub(super) trait Taker {
     fn end(&mut self, session: u64);
 }
 
-impl Lane {
+impl CallQueue {
     /// How to wake the core. Once, before the first call.
     pub fn connect(&self, doorbell: Doorbell) {
         // There is one core, and so one doorbell.
@@ -66,8 +66,8 @@ impl Lane {
 
     /// A poisoned lock means that a thread died between two moves on queues, each of which leaves
     /// them whole.
-    fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queues(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wake_core(&self) {
@@ -79,21 +79,21 @@ impl Lane {
 
     /// Opens a session. Answers its number.
     pub fn begin_session(&self) -> u64 {
-        let mut lines = self.lines();
-        let number = lines.session_next;
-        lines.session_next += 1;
-        lines.sessions.insert(number, SessionLine::default());
+        let mut queues = self.queues();
+        let number = queues.session_next;
+        queues.session_next += 1;
+        queues.sessions.insert(number, SessionFifo::default());
         number
     }
 
     /// Nobody has the session any more.
     pub fn end_session(&self, number: u64) {
-        let mut lines = self.lines();
-        if let Some(session) = lines.sessions.get_mut(&number) {
+        let mut queues = self.queues();
+        if let Some(session) = queues.sessions.get_mut(&number) {
             session.ended = true;
-            lines.make_ready(number);
+            queues.make_ready(number);
         }
-        drop(lines);
+        drop(queues);
         self.wake_core();
     }
 
@@ -113,36 +113,36 @@ impl Lane {
     where
         C: IntoIterator<Item = Arc<Pending>>,
     {
-        let mut lines = self.lines();
-        if lines.closed {
+        let mut queues = self.queues();
+        if queues.closed {
             return Some(calls);
         }
         match session {
-            None => lines.calls.calls.extend(calls),
+            None => queues.calls.calls.extend(calls),
             Some(number) => {
-                let line = lines.sessions.entry(number).or_default();
-                line.line.calls.extend(calls);
-                lines.make_ready(number);
+                let fifo = queues.sessions.entry(number).or_default();
+                fifo.fifo.calls.extend(calls);
+                queues.make_ready(number);
             }
         }
-        drop(lines);
+        drop(queues);
         self.wake_core();
         None
     }
 
     /// A call's future was dropped before the call was taken.
     pub fn forget(&self, session: Option<u64>) {
-        let mut lines = self.lines();
-        let line = match session {
-            None => Some(&mut lines.calls),
-            Some(number) => lines.sessions.get_mut(&number).map(|one| &mut one.line),
+        let mut queues = self.queues();
+        let fifo = match session {
+            None => Some(&mut queues.calls),
+            Some(number) => queues.sessions.get_mut(&number).map(|one| &mut one.fifo),
         };
-        if let Some(line) = line {
-            line.forget();
+        if let Some(fifo) = fifo {
+            fifo.forget();
         }
     }
 
-    /// Whether something was put in line since the last [`Lane::take`].
+    /// Whether something was put in line since the last [`CallQueue::take`].
     #[inline]
     pub fn has_work(&self) -> bool {
         self.has_work.load(Ordering::Acquire)
@@ -151,54 +151,54 @@ impl Lane {
     /// Gives the core what it has room for. Answers whether something is left.
     pub fn take(&self, taker: &mut impl Taker) -> bool {
         self.has_work.store(false, Ordering::Release);
-        let mut lines = self.lines();
-        let room = taker.room(None);
-        lines.calls.take(None, room, taker);
-        for _ in 0..lines.ready.len() {
-            let Some(number) = lines.ready.pop_front() else {
+        let mut queues = self.queues();
+        let capacity = taker.capacity(None);
+        queues.calls.take(None, capacity, taker);
+        for _ in 0..queues.ready.len() {
+            let Some(number) = queues.ready.pop_front() else {
                 break;
             };
-            let Some(session) = lines.sessions.get_mut(&number) else {
+            let Some(session) = queues.sessions.get_mut(&number) else {
                 continue;
             };
             session
-                .line
-                .take(Some(number), taker.room(Some(number)), taker);
+                .fifo
+                .take(Some(number), taker.capacity(Some(number)), taker);
             session.is_ready = false;
-            if !session.line.calls.is_empty() {
-                lines.make_ready(number);
+            if !session.fifo.calls.is_empty() {
+                queues.make_ready(number);
             } else if session.ended {
-                lines.sessions.remove(&number);
+                queues.sessions.remove(&number);
                 taker.end(number);
             }
         }
-        !lines.calls.calls.is_empty() || !lines.ready.is_empty()
+        !queues.calls.calls.is_empty() || !queues.ready.is_empty()
     }
 
     /// Takes no more calls, and tells those in line so.
     pub fn close(&self) {
-        let mut lines = self.lines();
-        lines.closed = true;
-        let mut refused = std::mem::take(&mut lines.calls.calls);
-        for session in lines.sessions.values_mut() {
-            refused.append(&mut session.line.calls);
+        let mut queues = self.queues();
+        queues.closed = true;
+        let mut refused = std::mem::take(&mut queues.calls.calls);
+        for session in queues.sessions.values_mut() {
+            refused.append(&mut session.fifo.calls);
         }
         // A waker may do anything: it is called without the lock.
-        drop(lines);
+        drop(queues);
         for call in refused {
             call.answer(Err(Error::stopped()));
         }
     }
 
     #[cfg(test)]
-    pub fn in_line(&self) -> usize {
-        let lines = self.lines();
-        let of_sessions = lines.sessions.values().map(|one| one.line.calls.len());
-        lines.calls.calls.len() + of_sessions.sum::<usize>()
+    pub fn queued(&self) -> usize {
+        let queues = self.queues();
+        let of_sessions = queues.sessions.values().map(|one| one.fifo.calls.len());
+        queues.calls.calls.len() + of_sessions.sum::<usize>()
     }
 }
 
-impl Lines {
+impl Queues {
     fn make_ready(&mut self, number: u64) {
         if let Some(session) = self.sessions.get_mut(&number)
             && !std::mem::replace(&mut session.is_ready, true)
@@ -208,10 +208,10 @@ impl Lines {
     }
 }
 
-impl Line {
-    fn take(&mut self, session: Option<u64>, room: usize, taker: &mut impl Taker) {
+impl Fifo {
+    fn take(&mut self, session: Option<u64>, capacity: usize, taker: &mut impl Taker) {
         let mut taken = 0;
-        while taken < room
+        while taken < capacity
             && let Some(call) = self.calls.pop_front()
         {
             match Pending::take(call) {
@@ -227,7 +227,7 @@ impl Line {
     /// Lets go of what nobody waits for once that is half of the line: a move for each call.
     fn forget(&mut self) {
         self.gone += 1;
-        if self.gone >= GONE_KEPT && self.gone * 2 >= self.calls.len() {
+        if self.gone >= ABANDONED_KEPT && self.gone * 2 >= self.calls.len() {
             self.calls.retain(|call| !call.is_gone());
             self.gone = 0;
         }

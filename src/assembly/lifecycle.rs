@@ -1,17 +1,15 @@
-//! A node's beginning and its end, as those see it who wait for them.
+//! Lets other threads wait until a node has started or stopped.
 
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use crate::error::Fatal;
-
-use super::error::Error;
-use super::wait;
+use crate::inprocess::{Error, wait};
 
 /// How far a node has come.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(crate) struct Lifecycle {
     state: Mutex<State>,
     begun: Condvar,
 }
@@ -27,7 +25,7 @@ struct State {
     waiting_next: u64,
 }
 
-impl Progress {
+impl Lifecycle {
     /// Each change leaves the state whole: a poisoned lock does no harm.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -84,14 +82,14 @@ impl Progress {
 /// # Cancel safety
 /// Dropping it changes nothing for the node.
 pub struct Ending {
-    progress: Arc<Progress>,
+    lifecycle: Arc<Lifecycle>,
     number: Option<u64>,
 }
 
 impl Ending {
-    pub(super) fn of(progress: Arc<Progress>) -> Ending {
+    pub(crate) fn of(lifecycle: Arc<Lifecycle>) -> Ending {
         Ending {
-            progress,
+            lifecycle,
             number: None,
         }
     }
@@ -109,8 +107,8 @@ impl Future for Ending {
     type Output = Result<(), Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let progress = self.progress.clone();
-        let mut state = progress.state();
+        let lifecycle = self.lifecycle.clone();
+        let mut state = lifecycle.state();
         if let Some(result) = state.ended.clone() {
             return Poll::Ready(result.map_err(Error::Stopped));
         }
@@ -130,7 +128,7 @@ impl Future for Ending {
 impl Drop for Ending {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let mut state = self.progress.state();
+            let mut state = self.lifecycle.state();
             state.waiting.retain(|(other, _)| *other != number);
         }
     }

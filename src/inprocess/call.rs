@@ -1,4 +1,4 @@
-//! One call: a future on the application's side, work in hand on the core's.
+//! One call: a future for the application, and the state that it shares with its core.
 
 use std::fmt;
 use std::pin::Pin;
@@ -7,16 +7,15 @@ use std::task::{Context, Poll, Waker};
 
 use crate::config::{Consistency, Durability};
 
+use super::call_queue::CallQueue;
 use super::error::Error;
-use super::lane::Lane;
 use super::parse::parse;
 use super::reply::Reply;
 use super::request::Request;
-use super::session::Key;
 use super::wait;
 
-/// A command on its way: what [`Node::execute`](super::Node::execute) and
-/// [`Session::execute`](super::Session::execute) give. A future of any executor, or
+/// A command on its way: what [`Node::execute`](crate::embed::Node::execute) and
+/// [`Session::execute`](crate::embed::Session::execute) give. A future of any executor, or
 /// [waited for](Call::wait) by a thread.
 ///
 /// Nothing is sent before it is polled for the first time. Where its core is busy, it waits in
@@ -31,11 +30,11 @@ use super::wait;
 /// be; nothing else is harmed.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Call {
-    pub(super) stage: Stage,
+    pub(crate) stage: Stage,
 }
 
 /// How far a call is.
-pub(super) enum Stage {
+pub(crate) enum Stage {
     New(Origin, Request),
     Refused(Error),
     Sent(Origin, Arc<Pending>),
@@ -43,36 +42,48 @@ pub(super) enum Stage {
 }
 
 /// Where a call comes from, and so where it goes.
-pub(super) enum Origin {
+pub(crate) enum Origin {
     /// It stands by itself.
-    Lane(Arc<Lane>),
-    Session(Arc<Key>),
+    Standalone(Arc<CallQueue>),
+    Session(Arc<SessionKey>),
+}
+
+/// Identifies a session, which ends when its handle and all its calls are dropped.
+pub(crate) struct SessionKey {
+    pub queue: Arc<CallQueue>,
+    pub number: u64,
+}
+
+impl Drop for SessionKey {
+    fn drop(&mut self) {
+        self.queue.end_session(self.number);
+    }
 }
 
 impl Origin {
-    pub fn lane(&self) -> &Arc<Lane> {
+    pub fn queue(&self) -> &Arc<CallQueue> {
         match self {
-            Origin::Lane(lane) => lane,
-            Origin::Session(key) => &key.lane,
+            Origin::Standalone(queue) => queue,
+            Origin::Session(key) => &key.queue,
         }
     }
 
     pub fn session(&self) -> Option<u64> {
         match self {
-            Origin::Lane(_) => None,
+            Origin::Standalone(_) => None,
             Origin::Session(key) => Some(key.number),
         }
     }
 }
 
 impl Call {
-    pub(super) fn new(origin: Origin, request: Request) -> Call {
+    pub(crate) fn new(origin: Origin, request: Request) -> Call {
         Call {
             stage: Stage::New(origin, request),
         }
     }
 
-    pub(super) fn refused(error: Error) -> Call {
+    pub(crate) fn refused(error: Error) -> Call {
         Call {
             stage: Stage::Refused(error),
         }
@@ -110,7 +121,7 @@ impl Call {
         waker: &Waker,
     ) -> Poll<Result<Reply, Error>> {
         let pending = Arc::new(Pending::new(request, waker.clone()));
-        match origin.lane().push(origin.session(), pending.clone()) {
+        match origin.queue().push(origin.session(), pending.clone()) {
             Ok(()) => {
                 self.stage = Stage::Sent(origin, pending);
                 Poll::Pending
@@ -146,7 +157,7 @@ impl Drop for Call {
         if let Stage::Sent(origin, pending) = &self.stage
             && pending.abandon()
         {
-            origin.lane().forget(origin.session());
+            origin.queue().forget(origin.session());
         }
     }
 }
@@ -178,7 +189,7 @@ fn read(bytes: Vec<u8>) -> Result<Reply, Error> {
 }
 
 /// A call as its future and its core share it.
-pub(super) struct Pending(Mutex<State>);
+pub(crate) struct Pending(Mutex<State>);
 
 enum State {
     /// In line.
@@ -192,7 +203,7 @@ enum State {
 }
 
 /// A call in its core's hands.
-pub(super) struct Taken {
+pub(crate) struct Taken {
     pub request: Request,
     pub call: Arc<Pending>,
 }

@@ -1,15 +1,15 @@
-//! The thread that makes backups on a schedule: `backup-dir`, `backup-every` and `backup-keep`.
+//! The thread that makes scheduled backups: `backup-dir`, `backup-every` and `backup-keep`.
 //!
-//! Time is divided into periods of `backup-every`, the same on all nodes, and each is to have a backup. What lies
-//! in the place says whether it has: so a node that starts anew makes none twice, and of several nodes that share a
-//! place one makes it. That is the leader, or another one where the leader has not.
+//! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. The backup
+//! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
+//! make one between them. The leader makes it; another node takes over if the leader has not.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
 
-use crate::backup_store::{self, Copied, Place};
+use crate::backup_store::{self, Copied, Location};
 use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
@@ -17,7 +17,7 @@ use crate::psync::{Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED;
 
 /// After how long a place is tried again that was in trouble.
-const AGAIN: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a node waits that does not lead, at most, before it makes what the leader may be making.
 const LATE_MAX_S: u64 = 3600;
@@ -26,11 +26,11 @@ const LATE_MAX_S: u64 = 3600;
 const POLL_S: u64 = 60;
 
 /// The core that has the log answers with the data.
-pub(super) type Asked = Sender<Result<Pipe, String>>;
+pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
 
 /// What the thread and the Raft core tell each other.
 #[derive(Default)]
-pub(super) struct Backups {
+pub(crate) struct BackupScheduler {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -39,7 +39,7 @@ pub(super) struct Backups {
 struct State {
     plan: Option<BackupPlan>,
     leads: bool,
-    asked: Option<Asked>,
+    asked: Option<SnapshotRequest>,
     info: BackupInfo,
     has_ended: bool,
 }
@@ -51,7 +51,7 @@ struct Deferred {
     until_s: u64,
 }
 
-impl Backups {
+impl BackupScheduler {
     /// Each change leaves the state whole: a poisoned lock does no harm.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -67,7 +67,7 @@ impl Backups {
     }
 
     /// Raft core: whether this node leads. Answers who waits for its data.
-    pub fn tell(&self, leads: bool) -> Option<Asked> {
+    pub fn tell(&self, leads: bool) -> Option<SnapshotRequest> {
         let mut state = self.lock();
         state.leads = leads;
         state.asked.take()
@@ -117,7 +117,7 @@ impl Backups {
                         tracing::error!("backups: {why}");
                     }
                     state.info.trouble = Some(why);
-                    AGAIN
+                    RETRY_AFTER
                 }
             };
             known = Some(plan);
@@ -141,11 +141,11 @@ impl Backups {
 
     /// Makes a backup if one is due. Answers after how long to look again.
     fn step(&self, plan: &BackupPlan, deferred: &mut Deferred) -> Result<Duration, String> {
-        let place = Place::at(&plan.place)?;
+        let location = Location::at(&plan.place)?;
         let now_s = clock::now_ms() / 1000;
         let begun_s = now_s - now_s % plan.every_s;
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
-        if let Some(newest) = place.newest()? {
+        if let Some(newest) = location.newest()? {
             // It may be from before a restart, or another node's.
             let info = &mut self.lock().info;
             if newest.begun_s * 1000 > info.last_ms {
@@ -166,19 +166,19 @@ impl Backups {
             return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
         let name = backup_store::name(now_s);
-        let copied = self.copy(&place, &name)?;
-        tracing::info!("backup {}: {copied}", place.path(&name).display());
+        let copied = self.copy(&location, &name)?;
+        tracing::info!("backup {}: {copied}", location.path(&name).display());
         let mut state = self.lock();
         state.info.last_ms = clock::now_ms();
         (state.info.last_bytes, state.info.trouble) = (copied.bytes, None);
         drop(state);
         if plan.keep > 0 {
-            place.keep(plan.keep, &name)?;
+            location.keep(plan.keep, &name)?;
         }
         Ok(Duration::ZERO)
     }
 
-    fn copy(&self, place: &Place, name: &str) -> Result<Copied, String> {
+    fn copy(&self, location: &Location, name: &str) -> Result<Copied, String> {
         let (asked, given) = bounded(1);
         let mut state = self.lock();
         if !state.has_ended {
@@ -186,6 +186,6 @@ impl Backups {
         }
         drop(state);
         let given = given.recv().map_err(|_| "the node has stopped")?;
-        place.write(name, PipeReader::from(given?))
+        location.write(name, PipeReader::from(given?))
     }
 }

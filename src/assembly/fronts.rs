@@ -1,26 +1,62 @@
-//! What stands in front of a core: connections, and the calls of this process' own threads.
+//! The two sources of requests on a core: client connections and in-process calls.
 //!
-//! The number that the engine knows a client by says which front it belongs to, so that a reply finds
-//! it by one test of a bit. Both begin and end at the same time: when the node stops, neither takes
-//! anything new, and each waits for what it has under way.
+//! One bit of a client id says which front owns it, so routing a reply costs one test. Both fronts open and
+//! close together: on shutdown neither accepts new work, and each drains what is in flight.
 
-use crate::acl::User;
+use std::sync::Arc;
+
+use crate::acl::{User, Users};
 use crate::client::{Client, ClientView, Clients, FollowReport, Wait};
 use crate::config::{Config, Name};
+use crate::inprocess::{CALL, CallSlots};
 use crate::metrics::{BackupInfo, Counters};
 use crate::node::{Engine, Front};
 use crate::rt::{Completion, Ring};
 use crate::server::Connections;
 
-use super::call_slots::CallSlots;
-
-/// What numbers of calls have and those of connections, which are below 2^56, have not.
-pub(super) const CALL: u64 = 1 << 63;
+use super::lifecycle::Lifecycle;
+use super::node_state::NodeState;
 
 /// Both fronts of one core.
-pub(super) struct Fronts {
+pub(crate) struct Fronts {
     pub connections: Connections,
     pub calls: CallSlots,
+    /// On the Raft core. It is dropped last, when every call has been answered.
+    pub publisher: Option<Publisher>,
+    /// Told of this core's first tick.
+    pub starting: Option<Arc<Lifecycle>>,
+}
+
+/// Keeps the [`NodeState`] current: on every tick, and at once when the role or the users change.
+pub(crate) struct Publisher {
+    state: Arc<NodeState>,
+    users: Arc<Users>,
+    is_open: bool,
+}
+
+impl Publisher {
+    pub fn new(state: Arc<NodeState>) -> Publisher {
+        Publisher {
+            state,
+            users: Arc::default(),
+            is_open: false,
+        }
+    }
+
+    fn is_stale(&self, engine: &Engine) -> bool {
+        self.state.leads() != engine.leads() || !Arc::ptr_eq(&self.users, engine.users())
+    }
+
+    fn publish(&mut self, engine: &Engine) {
+        self.users.clone_from(engine.users());
+        self.state.publish(engine, self.is_open);
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.state.end();
+    }
 }
 
 impl Clients for Fronts {
@@ -73,12 +109,19 @@ impl Clients for Fronts {
     }
 
     fn threads(&self) -> (Option<FollowReport>, Option<BackupInfo>) {
-        self.calls.threads()
+        let Some(Publisher { state, .. }) = &self.publisher else {
+            return (None, None);
+        };
+        // Only the leader replicates from a source.
+        let report = state.leads().then(|| state.replicaof.report());
+        (report, state.backups.info())
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {
         self.connections.configure(config, names);
-        self.calls.configure(config, names);
+        if let Some(publisher) = &self.publisher {
+            publisher.state.configure(config);
+        }
     }
 }
 
@@ -86,6 +129,9 @@ impl Front for Fronts {
     fn open(&mut self, ring: &Ring) {
         self.connections.open(ring);
         self.calls.open(ring);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.is_open = true;
+        }
     }
 
     /// Calls have no sockets.
@@ -95,7 +141,14 @@ impl Front for Fronts {
     }
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
-        self.connections.resume(ring, engine) | self.calls.resume(ring, engine)
+        let resumed = self.connections.resume(ring, engine);
+        if let Some(publisher) = &mut self.publisher
+            && publisher.is_open
+            && publisher.is_stale(engine)
+        {
+            publisher.publish(engine);
+        }
+        resumed | self.calls.resume(ring, engine)
     }
 
     fn has_work(&self) -> bool {
@@ -109,7 +162,13 @@ impl Front for Fronts {
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
         self.connections.tick(ring, engine);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.publish(engine);
+        }
         self.calls.tick(ring, engine);
+        if let Some(lifecycle) = self.starting.take() {
+            lifecycle.core_began();
+        }
     }
 
     fn close(&mut self, ring: &Ring, is_patient: bool) {

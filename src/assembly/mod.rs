@@ -1,0 +1,17 @@
+//! Node assembly: starts the cores, their fronts and the background threads, for the server binary
+//! and for embedding applications alike.
+//!
+//! Invariants
+//! - Other threads read the node's state only from snapshots that the Raft core publishes.
+//! - When the node stops, for whatever reason, the background threads end and every waiter is woken.
+
+mod backup_scheduler;
+mod fronts;
+mod lifecycle;
+mod node_state;
+mod replicaof_thread;
+mod start;
+
+pub use lifecycle::Ending;
+pub(crate) use start::{Handle, start};
+pub use start::{Parts, Running};

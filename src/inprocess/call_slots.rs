@@ -1,0 +1,488 @@
+//! The front that dispatches a core's in-process calls. Each session and each standalone call in flight
+//! has a slot with the [`Client`] that a connection would have.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use crate::client::{Client, ClientView, Clients, Wait};
+use crate::config::{Config, Name};
+use crate::limits::{
+    CALLS_TAKEN_PER_TURN_MAX, CALLS_UNDER_WAY_MAX, SESSION_CALLS_TAKEN_MAX, SESSIONS_MAX,
+};
+use crate::metrics::Counters;
+use crate::node::{Engine, Flow, Front, Resolved};
+use crate::resp::{Protocol, reply_bytes};
+use crate::rt::Ring;
+use crate::server::Everywhere;
+use crate::session::{Login, Session};
+
+use super::call::{Pending, Taken};
+use super::call_queue::{CallQueue, Taker};
+use super::error::Error;
+
+/// Set in the client ids of calls. Those of connections are below 2^56.
+pub(crate) const CALL: u64 = 1 << 63;
+
+/// Bits of a slot's index in the id that the engine knows it by; the rest counts how often the
+/// index was given to somebody.
+const INDEX_BITS: u32 = 24;
+
+/// One core's slots.
+pub(crate) struct CallSlots {
+    queue: Arc<CallQueue>,
+    everywhere: Everywhere,
+    slots: Vec<CallSlot>,
+    free: Vec<u32>,
+    /// Slots of sessions, by the sessions' numbers.
+    sessions: HashMap<u64, u64>,
+    /// Calls that stand by themselves and were not dispatched yet.
+    standalone: VecDeque<Taken>,
+    /// The slot of the first of them, while an answer from other cores or nodes is on its way there.
+    standalone_slot: Option<u64>,
+    /// Such calls under way.
+    in_flight: usize,
+    /// Sessions with calls that were not dispatched yet.
+    waiting: Vec<u64>,
+    /// Slots that were written to.
+    dirty: Vec<u64>,
+    /// What calls waited for that nobody wants any more.
+    gone: Vec<Wait>,
+    /// Something was left in the queue for want of room.
+    left: bool,
+    open: bool,
+    closing: bool,
+    /// Nobody is waited for any more.
+    abandoned: bool,
+}
+
+#[derive(Default)]
+struct CallSlot {
+    client: Client,
+    generation: u32,
+    is_taken: bool,
+    /// The session that has it; `None`: a call that stands by itself.
+    session: Option<u64>,
+    /// Its calls that were not dispatched yet, and those that await their replies.
+    waiting: VecDeque<Taken>,
+    in_flight: VecDeque<Arc<Pending>>,
+    /// Nobody has its session any more.
+    ended: bool,
+    /// It was closed by `CLIENT KILL`.
+    killed: bool,
+    /// Its call waits for a key, and is to be given up.
+    gives_up: bool,
+    dirty: bool,
+}
+
+impl CallSlot {
+    /// Whether a core that stops need not wait for it.
+    fn is_through(&self) -> bool {
+        self.in_flight.is_empty() || self.client.is_pausing
+    }
+}
+
+impl CallSlots {
+    /// Those of one core. `everywhere` is what all cores count together.
+    pub fn new(queue: Arc<CallQueue>, everywhere: Everywhere) -> CallSlots {
+        CallSlots {
+            queue,
+            everywhere,
+            slots: Vec::new(),
+            free: Vec::new(),
+            sessions: HashMap::new(),
+            standalone: VecDeque::new(),
+            standalone_slot: None,
+            in_flight: 0,
+            waiting: Vec::new(),
+            dirty: Vec::new(),
+            gone: Vec::new(),
+            left: false,
+            open: false,
+            closing: false,
+            abandoned: false,
+        }
+    }
+
+    #[inline]
+    fn get(&mut self, id: u64) -> Option<&mut CallSlot> {
+        let slot = self.slots.get_mut(index_of(id))?;
+        (slot.is_taken && id == id_of(index_of(id), slot.generation)).then_some(slot)
+    }
+
+    /// Gives a slot.
+    fn allocate(&mut self, session: Option<u64>, proxied: Option<&str>, now_ms: u64) -> u64 {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(CallSlot::default());
+            self.slots.len() as u32 - 1
+        });
+        let slot = &mut self.slots[index as usize];
+        (slot.is_taken, slot.session, slot.client.written) = (true, session, 0);
+        slot.client.session = Session {
+            // A call that stands by itself is no client that anybody could name.
+            id: session.map_or(0, |_| self.everywhere.next_client()),
+            login: match proxied {
+                Some(_) => Login::default(),
+                None => Login::own(),
+            },
+            protocol: Protocol::Resp3,
+            address: match (session, proxied) {
+                (_, Some(address)) => address.to_string(),
+                (Some(_), None) => "embedded".to_string(),
+                (None, None) => String::new(),
+            },
+            connected_at_ms: now_ms,
+            last_active_ms: now_ms,
+            ..Session::default()
+        };
+        id_of(index as usize, slot.generation)
+    }
+
+    /// Takes a slot back. Replies that still come for it find nobody.
+    fn clear(&mut self, id: u64) {
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        let generation = slot.generation.wrapping_add(1);
+        // What an answered call used is used again; a session's state, and what awaits a reply, is
+        // not.
+        let is_clean = slot.session.is_none() && slot.client.is_idle() && !slot.dirty;
+        if is_clean {
+            slot.client.out.clear();
+            slot.is_taken = false;
+            slot.generation = generation;
+        } else {
+            *slot = CallSlot {
+                generation,
+                ..CallSlot::default()
+            };
+        }
+        self.free.push(index_of(id) as u32);
+    }
+
+    #[inline]
+    fn mark_dirty(&mut self, id: u64) {
+        if let Some(slot) = self.get(id)
+            && !slot.dirty
+        {
+            slot.dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    /// Hands a call to the engine. Gives it back where it has to come again.
+    fn dispatch(&mut self, id: u64, taken: Taken, engine: &mut Engine) -> Option<Taken> {
+        let now_ms = engine.now_ms();
+        let slot = self.get(id)?;
+        if slot.killed {
+            let text = "ERR the session was ended by CLIENT KILL";
+            taken.call.answer(Err(Error::Command(text.into())));
+            return None;
+        }
+        let request = &taken.request;
+        let session = &mut slot.client.session;
+        session.last_active_ms = now_ms;
+        let (consistency, durability) = (session.consistency, session.durability);
+        session.consistency = request.consistency.or(consistency);
+        session.durability = request.durability.or(durability);
+        slot.client.is_postponed = false;
+        let proxied = request
+            .is_own
+            .then(|| std::mem::replace(&mut slot.client.session.login, Login::own()));
+        let resolved = match request.internal {
+            Some(spec) => Resolved::of(spec),
+            None => engine.resolve(&slot.client, request.args()),
+        };
+        let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
+        if let Some(proxied) = proxied {
+            slot.client.session.login = proxied;
+        }
+        // What the call changed itself stays where it had no level of its own.
+        if request.consistency.is_some() {
+            slot.client.session.consistency = consistency;
+        }
+        if request.durability.is_some() {
+            slot.client.session.durability = durability;
+        }
+        if flow == Flow::Wait {
+            return Some(taken);
+        }
+        slot.in_flight.push_back(taken.call);
+        self.mark_dirty(id);
+        None
+    }
+
+    /// Dispatches calls that stand by themselves, in order. Answers whether there were any.
+    fn run_standalone(&mut self, engine: &mut Engine) -> bool {
+        let mut any = false;
+        while let Some(taken) = self.standalone.pop_front() {
+            let kept = self.standalone_slot.take();
+            let id = kept.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
+            if let Some(taken) = self.dispatch(id, taken, engine) {
+                match self.get(id).is_some_and(|slot| slot.client.has_census()) {
+                    true => self.standalone_slot = Some(id),
+                    false => self.clear(id),
+                }
+                self.standalone.push_front(taken);
+                break;
+            }
+            self.in_flight += 1;
+            any = true;
+        }
+        any
+    }
+
+    /// Dispatches sessions' calls, each session's in order. Answers whether there were any.
+    fn run_sessions(&mut self, engine: &mut Engine) -> bool {
+        let mut any = false;
+        for id in std::mem::take(&mut self.waiting) {
+            while let Some(taken) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
+                if let Some(taken) = self.dispatch(id, taken, engine) {
+                    if let Some(slot) = self.get(id) {
+                        slot.waiting.push_front(taken);
+                    }
+                    self.waiting.push(id);
+                    break;
+                }
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Gives a slot's replies to its calls, and takes it back where it is not needed any more.
+    fn settle(&mut self, id: u64) {
+        let is_queued = self.standalone_slot == Some(id);
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        slot.dirty = false;
+        let mut out = std::mem::take(&mut slot.client.out);
+        let mut at = 0;
+        while let Some(length) = reply_bytes(&out[at..])
+            && let Some(call) = slot.in_flight.pop_front()
+        {
+            if length == out.len() {
+                call.answer(Ok(std::mem::take(&mut out)));
+            } else {
+                call.answer(Ok(out[at..at + length].to_vec()));
+                at += length;
+            }
+        }
+        out.drain(..at);
+        slot.client.out = out;
+        if slot.client.is_idle() && (slot.gives_up || slot.killed) {
+            for call in slot.in_flight.drain(..) {
+                call.answer(Err(Error::stopped()));
+            }
+        }
+        match slot.session {
+            None if slot.in_flight.is_empty() && !is_queued => {
+                self.in_flight -= 1;
+                self.clear(id);
+            }
+            Some(_) if slot.ended && slot.is_through() && slot.waiting.is_empty() => {
+                self.clear(id);
+            }
+            _ => {}
+        }
+    }
+
+    /// Lets go of calls that may never be answered (`WAIT`, `BLPOP`) and that nobody waits for.
+    fn forget_pausing(&mut self) {
+        for index in 0..self.slots.len() {
+            let slot = &mut self.slots[index];
+            let wait = slot.client.blocking.wait();
+            if !slot.is_taken || !(slot.client.is_pausing || wait.is_some()) {
+                continue;
+            }
+            let gone = match slot.session {
+                None => slot.in_flight.iter().all(|call| call.is_gone()),
+                Some(_) => slot.ended && slot.waiting.iter().all(|taken| taken.call.is_gone()),
+            };
+            if wait.is_some() && (gone || self.closing) {
+                slot.gives_up = true;
+                self.gone.extend(slot.client.blocking.leave());
+            } else if gone {
+                self.in_flight -= usize::from(slot.session.is_none());
+                let id = id_of(index, slot.generation);
+                self.clear(id);
+            }
+        }
+    }
+
+    /// Refuses what was taken and not dispatched.
+    fn refuse_waiting(&mut self) {
+        let mut refused = std::mem::take(&mut self.standalone);
+        if let Some(id) = self.standalone_slot.take() {
+            self.clear(id);
+        }
+        for slot in &mut self.slots {
+            refused.append(&mut slot.waiting);
+        }
+        for taken in refused {
+            taken.call.answer(Err(Error::stopped()));
+        }
+    }
+}
+
+/// What the engine knows a slot by: unlike that of whoever had it before.
+fn id_of(index: usize, generation: u32) -> u64 {
+    CALL | u64::from(generation) << INDEX_BITS | index as u64
+}
+
+fn index_of(id: u64) -> usize {
+    (id & ((1 << INDEX_BITS) - 1)) as usize
+}
+
+impl Taker for CallSlots {
+    fn capacity(&self, session: Option<u64>) -> usize {
+        match session {
+            None => CALLS_UNDER_WAY_MAX
+                .saturating_sub(self.in_flight + self.standalone.len())
+                .min(CALLS_TAKEN_PER_TURN_MAX),
+            Some(number) => {
+                let id = self.sessions.get(&number);
+                let waiting = id.map_or(0, |id| self.slots[index_of(*id)].waiting.len());
+                SESSION_CALLS_TAKEN_MAX.saturating_sub(waiting)
+            }
+        }
+    }
+
+    fn take(&mut self, session: Option<u64>, taken: Taken) {
+        let Some(number) = session else {
+            return self.standalone.push_back(taken);
+        };
+        let id = match self.sessions.get(&number) {
+            Some(id) => *id,
+            None if self.sessions.len() >= SESSIONS_MAX => {
+                let text = "BUSY too many sessions";
+                return taken.call.answer(Err(Error::Unavailable(text.into())));
+            }
+            None => {
+                let proxied = taken.request.proxied.as_deref();
+                let id = self.allocate(Some(number), proxied, crate::clock::now_ms());
+                self.sessions.insert(number, id);
+                id
+            }
+        };
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        slot.waiting.push_back(taken);
+        if slot.waiting.len() == 1 {
+            self.waiting.push(id);
+        }
+    }
+
+    fn end(&mut self, session: u64) {
+        if let Some(id) = self.sessions.remove(&session) {
+            if let Some(slot) = self.get(id) {
+                slot.ended = true;
+            }
+            self.mark_dirty(id);
+        }
+    }
+}
+
+impl Clients for CallSlots {
+    #[inline]
+    fn client(&mut self, id: u64) -> Option<&mut Client> {
+        self.mark_dirty(id);
+        self.get(id).map(|slot| &mut slot.client)
+    }
+
+    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>)) {
+        for (index, slot) in self.slots.iter().enumerate() {
+            if slot.is_taken && slot.session.is_some() {
+                show(ClientView {
+                    id: id_of(index, slot.generation),
+                    session: &slot.client.session,
+                    descriptor: -1,
+                    input_bytes: 0,
+                    output_bytes: slot.client.out.len(),
+                    is_blocked: slot.client.is_blocked(),
+                });
+            }
+        }
+    }
+
+    /// There are no connections, and no traffic.
+    fn count(&self, _counters: &mut Counters) {}
+
+    fn kill(&mut self, id: u64) {
+        if let Some(slot) = self.get(id) {
+            slot.killed = true;
+        }
+    }
+
+    fn take_left(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.gone)
+    }
+
+    fn configure(&mut self, _config: &Config, _names: &[Name]) {}
+}
+
+impl Front for CallSlots {
+    fn open(&mut self, _ring: &Ring) {
+        self.open = true;
+        self.left = true;
+    }
+
+    fn resume(&mut self, _ring: &Ring, engine: &mut Engine) -> bool {
+        if !self.open {
+            return false;
+        }
+        if self.left || self.queue.has_work() {
+            let queue = self.queue.clone();
+            self.left = queue.take(self);
+        }
+        let any = self.run_standalone(engine);
+        self.run_sessions(engine) | any
+    }
+
+    fn has_work(&self) -> bool {
+        !self.gone.is_empty() || (self.open && self.queue.has_work())
+    }
+
+    fn flush(&mut self, _ring: &Ring, _now_ms: u64) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for id in dirty.drain(..) {
+            self.settle(id);
+        }
+        self.dirty = dirty;
+    }
+
+    fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
+        self.forget_pausing();
+    }
+
+    fn close(&mut self, _ring: &Ring, _is_patient: bool) {
+        self.closing = true;
+        self.queue.close();
+        self.refuse_waiting();
+        self.forget_pausing();
+    }
+
+    fn abandon(&mut self) {
+        self.abandoned = true;
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closing && (self.abandoned || self.slots.iter().all(CallSlot::is_through))
+    }
+}
+
+impl Drop for CallSlots {
+    /// The core ends, in whatever way: nobody is left waiting.
+    fn drop(&mut self) {
+        self.queue.close();
+        self.refuse_waiting();
+        for call in self
+            .slots
+            .iter_mut()
+            .flat_map(|slot| slot.in_flight.drain(..))
+        {
+            call.answer(Err(Error::abandoned()));
+        }
+    }
+}
