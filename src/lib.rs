@@ -137,79 +137,118 @@
 //! With the feature `redis`, a [`Session`] is a connection of the `redis` crate, with its typed commands, pipelines
 //! and scripts.
 //!
-//! # How it is made
-//! The binary is `src/main.rs` over this crate. [`embed::start()`] puts a node together, for it and for
-//! applications alike. On each core two fronts stand before the engine ([`node::Front`]):
-//! [`server::Connections`] speaks RESP, and another takes the calls of the process' own threads.
-//!
-//! Where to begin to read: [`command`] says what the commands are, [`node`] how a request goes its
-//! way, [`shard`] how commands over several cores become one point in time, [`log`](mod@log) what
-//! lies on disk. What is no part of [embedding](#embedding) is public for the binary, the tests and the
-//! benchmarks, and changes without notice.
-//!
-//! Modules are ranked; each imports only from strictly lower ranks (`tests/tidy` checks it). The
-//! table of ranks, and the way of a GET and of a SET by file name, stand in `ARCHITECTURE.md`.
+//! # Internals
+//! Only what this page lists is API. The hidden modules serve the binary, the tests and the benchmarks;
+//! `ARCHITECTURE.md` describes them.
 
+#[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod compat;
+#[doc(hidden)]
 pub mod error;
 mod escape;
+#[doc(hidden)]
 pub mod glob;
+#[doc(hidden)]
 pub mod layout;
+#[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
 pub mod slot;
 
+#[doc(hidden)]
 pub mod acl;
+#[doc(hidden)]
 pub mod config;
+#[doc(hidden)]
 pub mod database;
+#[doc(hidden)]
 pub mod legacy;
+#[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
 pub mod resp;
+#[doc(hidden)]
 pub mod rt;
 
+#[doc(hidden)]
 pub mod changes;
+#[doc(hidden)]
 pub mod log;
+#[doc(hidden)]
 pub mod lua;
+#[doc(hidden)]
 pub mod session;
+#[doc(hidden)]
 pub mod tls;
+#[doc(hidden)]
 pub mod value;
 
+#[doc(hidden)]
 pub mod catalog;
+#[doc(hidden)]
 pub mod checkpoint;
+#[doc(hidden)]
 pub mod discovery;
+#[doc(hidden)]
 pub mod keyspace;
+#[doc(hidden)]
 pub mod rdb;
+#[doc(hidden)]
 pub mod resp_client;
 
+#[doc(hidden)]
 pub mod backup_store;
+#[doc(hidden)]
 pub mod command;
+#[doc(hidden)]
 pub mod raft;
 
+#[doc(hidden)]
 pub mod client;
+#[doc(hidden)]
 pub mod eventual;
+#[doc(hidden)]
 pub mod psync;
+#[doc(hidden)]
 pub mod pubsub;
+#[doc(hidden)]
 pub mod shard;
+#[doc(hidden)]
 pub mod tracking;
 
+#[doc(hidden)]
 pub mod node;
+#[doc(hidden)]
 pub mod replicaof;
+#[doc(hidden)]
 pub mod server;
 
 mod assembly;
+#[doc(hidden)]
 pub mod embed;
 mod inprocess;
 
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
 pub mod tools;
 
 #[doc(inline)]
-pub use changes::{Change, ChangeSet, Gone};
-pub use config::{Consistency, Durability};
-pub use discovery::Discover;
-#[doc(inline)]
-pub use embed::{
-    Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Node, Ready, Replica, Reply,
-    Session, State, Watch,
+pub use self::{
+    acl::Users,
+    address::NodeAddress,
+    changes::{Change, ChangeSet, Gone},
+    config::{Consistency, Durability},
+    discovery::Discover,
+    embed::{
+        Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Node, Ready, Replica,
+        Reply, Session, State, Watch, map,
+    },
+    error::Fatal,
+    node::{ClusterCounters, ClusterView, DigestView, Indexes, MemberView},
+    raft::{PeerConnection, Role},
 };

@@ -9,7 +9,7 @@
 //! Every node applies every entry, so each makes the same feed, by itself, with the same indexes.
 //!
 //! The files lie in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds what
-//! changed behind it, up to the next one's. It begins with the 8 bytes [`files::HEAD`], whose last digit is the
+//! changed behind it, up to the next one's. It begins with the 8 bytes `files::HEAD`, whose last digit is the
 //! layout's version. Records follow; numbers are little-endian:
 //!
 //! | bytes | meaning |

@@ -9,13 +9,13 @@ use super::connection::Client;
 
 /// A connection as `CLIENT LIST` shows it.
 pub struct ClientView<'v> {
-    /// What [`Clients`](crate::node::Clients) knows it by.
+    /// What [`Clients`](super::Clients) knows it by.
     pub id: u64,
     pub session: &'v Session,
     pub descriptor: i32,
     pub input_bytes: usize,
     pub output_bytes: usize,
-    /// See [`Client::is_blocked`](crate::node::Client::is_blocked).
+    /// See [`Client::is_blocked`](super::Client::is_blocked).
     pub is_blocked: bool,
 }
 

@@ -35,7 +35,7 @@ pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// As [`split_bytes`], with each word as [`to_text`] decodes it.
+/// As [`split_bytes`], with each word as `to_text` decodes it.
 pub fn split(line: &str) -> Option<Vec<String>> {
     let words = split_bytes(line.as_bytes())?;
     Some(words.iter().map(|word| to_text(word)).collect())

@@ -1,6 +1,6 @@
 //! The embedding API, which the crate root re-exports and documents.
 //!
-//! Its paths and signatures are stable across releases.
+//! Its paths and signatures are stable across releases (`tests/it/releases/paths.rs`).
 //!
 //! Not done here: starting the threads (`assembly`), and carrying calls to the cores (`inprocess`).
 

@@ -3,8 +3,8 @@
 //!
 //! A fjall database of its own, written by a thread of its own (fjall blocks), synced on every
 //! write. All of it is held in memory too, so that reading costs nothing. How many writes it has
-//! taken stands in it and in a [`WriteCounter`] beside it, `DIRECTORY.count`. On a full disk it draws on a
-//! [`Reserve`], and waits for space once that is used up.
+//! taken stands in it and in a `WriteCounter` beside it, `DIRECTORY.count`. On a full disk it draws on a
+//! `Reserve`, and waits for space once that is used up.
 //!
 //! Not done here: anything large, and anything frequent.
 

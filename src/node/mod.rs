@@ -45,3 +45,6 @@ pub use event_loop::{Core, Front, Running, start};
 pub use order::sequencer::Sequencer;
 pub use raft_core::recover;
 pub use request::dispatch::{Flow, Resolved};
+
+/// The path under which released versions name the type of `embed::Parts::layout`.
+pub use crate::layout::Layout;

@@ -19,7 +19,7 @@
 //!
 //! Invariants
 //! - Whatever bytes come, an error says where they go wrong, and no more memory is taken than they account
-//!   for: at most [`INFLATION_MAX`] times their length besides [`crate::limits::BULK_BYTES_MAX`].
+//!   for: at most `INFLATION_MAX` times their length besides [`crate::limits::BULK_BYTES_MAX`].
 //! - A value that this build cannot hold (a module's) is skipped and named, never half taken. An application's own
 //!   is written as a module's (`custom.rs`).
 //!

@@ -1,7 +1,7 @@
 //! The log as rows of a fjall database, for those who prefer a known engine to a fast one.
 //!
 //! One row per record (which is a batch of commands already). fjall blocks, so a thread of its own
-//! ([`thread`]) commits; while one commit is in flight, what is appended goes into the next.
+//! (`thread`) commits; while one commit is in flight, what is appended goes into the next.
 //!
 //! # Rows
 //! Keyspace `log`: key = index (8 bytes, big-endian); value = term, leader (8 each), kind (1), crc32

@@ -3,7 +3,7 @@
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without a gap, of [`Options::segment_bytes`] each
 //! (a single frame larger than that makes its segment longer). They are filled with zeros ahead of
-//! use by a thread of their own ([`preallocator`]) and, once purged, renamed to `.spare` and reused.
+//! use by a thread of their own (`preallocator`) and, once purged, renamed to `.spare` and reused.
 //! `mark` beside them tells the boot and the last stop.
 //!
 //! # Bytes (format version 1; all numbers little-endian)

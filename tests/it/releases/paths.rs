@@ -1,0 +1,56 @@
+//! Every path that a release's embedding docs, examples or public signatures use still compiles.
+
+#![allow(unused_imports, reason = "the imports are the test")]
+
+use std::sync::Arc;
+
+use quorate::acl::{User, Users};
+use quorate::address::NodeAddress;
+use quorate::config::Config;
+use quorate::embed::map::{Asked, Codec, CodecError, Entry, MessagePack};
+use quorate::embed::{Parts, Running, parse, start};
+use quorate::error::Fatal;
+use quorate::http::Server;
+use quorate::node::{ClusterCounters, ClusterView, DigestView, Indexes, Layout, MemberView};
+use quorate::raft::{PeerConnection, Role};
+use quorate::server::{Listening, Service};
+use quorate::{
+    Builder, Call, Calls, Change, ChangeSet, Changes, Command, Consistency, Discover, Durability,
+    Ending, Error, Event, Gone, Map, Node, Ready, Replica, Reply, Session, State, Watch,
+};
+
+/// The root's items, under the paths of their modules.
+mod by_module {
+    use quorate::changes::{Change, ChangeSet, Gone};
+    use quorate::config::{Consistency, Durability};
+    use quorate::discovery::Discover;
+    use quorate::embed::map::Map as _;
+    use quorate::embed::{
+        Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Node, Ready, Replica,
+        Reply, Session, State, Watch,
+    };
+}
+
+#[test]
+fn signatures_name_the_released_types() {
+    let _: fn(Builder) -> Result<Node, Fatal> = Builder::start;
+    let _: fn(Parts) -> Result<(Node, Running), Fatal> = start;
+    let _: fn(Running) -> Result<(), Fatal> = Running::wait;
+    let _: fn(&[u8]) -> Option<Reply> = parse;
+    let _: fn(&Node) -> Arc<Users> = Node::users;
+    let _: fn(&Node) -> ClusterView = Node::cluster;
+    let _: fn(Server, Node) -> Result<(), Fatal> = Server::start;
+    let _ = |config: Config, layout: Layout, listening: Listening, service: Arc<Service>| Parts {
+        config,
+        layout,
+        cpus: Vec::new(),
+        listening,
+        service: Some(service),
+    };
+    let _ = |view: ClusterView| {
+        let _: (Role, Indexes, ClusterCounters) = (view.role, view.indexes, view.counters);
+        let _: (DigestView, Vec<PeerConnection>) = (view.digest, view.connections);
+        let _: Vec<MemberView> = view.members;
+    };
+    let _: fn(MemberView) -> NodeAddress = |member| member.address;
+}
