@@ -8,8 +8,9 @@ use crate::command::Outcome;
 use crate::config::{Config, Name};
 use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
 use crate::metrics::{BackupInfo, Counters};
+use crate::psync;
 use crate::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
-use crate::session::{ReplyMode, Session, Watched};
+use crate::session::{ReplyMode, Role, Session, Watched};
 use crate::shard::{Caller, DEMOTED};
 
 use super::blocking::{Blocking, Wait};
@@ -78,9 +79,9 @@ pub struct Client {
     /// Its core keeps something for it, and is to be told of its end.
     pub is_followed: bool,
     /// What comes for it instead of further replies; it closes behind that.
-    pub feed: Option<crate::psync::Pipe>,
+    pub feed: Option<psync::Pipe>,
     /// It follows this node, and is sent every change.
-    pub replica: Option<crate::psync::Replica>,
+    pub replica: Option<psync::Replica>,
     /// The subscriber counts for its next request, a script.
     pub census: Option<Box<PendingCensus>>,
     /// When it first asked a node that had just started for a subscription, on the steady clock.
@@ -380,6 +381,19 @@ impl Client {
             self.outstanding.pop_front();
             self.oldest = self.oldest.wrapping_add(1);
         }
+    }
+
+    /// Answers `SYNC` or `PSYNC` at place `seq`. A snapshot, a command stream or both follow instead of replies.
+    pub fn begin_sync(&mut self, seq: u32, started: psync::Started) {
+        let head = started.head();
+        self.complete(seq, false, &mut |out| {
+            out.extend_from_slice(head.as_bytes())
+        });
+        if started.replica.is_some() {
+            self.session.role = Role::Replica;
+            self.session.reply_mode = ReplyMode::Off;
+        }
+        (self.feed, self.replica) = (started.snapshot, started.replica);
     }
 
     /// Reserves the place of a key's version, to be watched; the `last` one of a WATCH is answered.

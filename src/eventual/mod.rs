@@ -1,31 +1,44 @@
-//! Eventual databases: keys that every node changes at once, and that are brought together a moment later.
+//! Eventual databases: every node accepts writes without the log, and the replicas converge (a state-based CRDT).
 //!
-//! Each core has a [`Replica`] beside its shard, with the eventual databases of its slots. It has the keyspace, the
-//! handlers and the runner of all others; what is new is what it remembers of each key, so that two nodes come to
-//! the same whatever they heard first ([`State`]).
+//! Each core has one [`Eventual`], with a replica of its slots beside its shard. The replica uses the ordinary keyspace,
+//! handlers and runner, and adds per-key metadata (`state.rs`). The node provides its services through [`Host`].
+//!
+//! | where | what |
+//! |---|---|
+//! | `databases.rs`, `host.rs` | one core's state, and its interface to the node |
+//! | `routing.rs`, `maintenance.rs` | clients' commands; background work |
+//! | `replica.rs`, `metadata.rs`, `state.rs`, `merging.rs`, `gc.rs` | the CRDT |
+//! | `sync/` | the protocol between nodes |
 //!
 //! Invariants
-//! - Merging is commutative, associative and idempotent: who has heard the same has the same.
-//! - Deleted stays deleted. A delete is remembered until every node has it ([`Replica::forget`]). From then on,
-//!   what is as old and not here is not taken: it is gone on whoever brings it.
+//! - Merging is commutative, associative and idempotent.
+//! - A deleted key stays deleted. Its tombstone is kept until every node has it; after that, records as old as the
+//!   tombstone are rejected.
 //! - A write is newer than all that its node knows of the key, whatever the clocks say.
-//! - Nothing of an eventual database is in the log, and nothing here waits for Raft.
+//! - Nothing of an eventual database is logged, and nothing here waits for Raft.
 //!
-//! Not done here: what nodes say to each other, and when (`node/eventual/`); which commands there are
-//! (`command/eventual.rs`).
+//! Not done here: which commands are allowed (`command/eventual.rs`), since scripts ask that too.
 
+mod databases;
 mod gc;
+mod host;
+mod maintenance;
 mod merging;
 mod metadata;
-pub mod record;
+mod record;
 mod replica;
+mod routing;
 mod stamp;
 mod state;
-pub mod sync;
+mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use merging::{Asked, ITEM_BYTES, Item, items};
-pub use replica::{Held, Replica, Request};
-pub use stamp::Stamp;
-pub use state::{Part, State, Times};
+pub use databases::{Eventual, Runner, declare};
+pub use host::{Answer, Host, Join, Message, Question};
+pub use replica::Held;
+pub use routing::{NO_LEVEL, NO_WATCH, no_args};
+pub use sync::{EVENTUAL, Exchange};
+
+use merging::{Asked, Item, items};
+use stamp::Stamp;

@@ -9,6 +9,7 @@ use crate::keyspace::{Events, OrderSlice};
 use crate::resp::{Args, Protocol, Span, encode};
 use crate::slot::{shard_of, slot_of};
 
+use super::replica::{Replica, Request};
 use super::*;
 
 const NOW_MS: u64 = 1_800_000_000_000;

@@ -4,13 +4,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::client::{Client, ClientView, Clients, Wait};
+use crate::client::{Client, ClientView, Clients, Flow, Wait};
 use crate::config::{Config, Name};
 use crate::limits::{
     CALLS_TAKEN_PER_TURN_MAX, CALLS_UNDER_WAY_MAX, SESSION_CALLS_TAKEN_MAX, SESSIONS_MAX,
 };
 use crate::metrics::Counters;
-use crate::node::{Engine, Flow, Front, Resolved};
+use crate::node::{Engine, Front, Resolved};
 use crate::resp::{Protocol, reply_bytes};
 use crate::rt::Ring;
 use crate::server::Everywhere;

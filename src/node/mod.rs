@@ -1,29 +1,27 @@
-//! The engine: joins the shards and Raft, and is what a connection, an HTTP handler or an
-//! embedding application talks to.
+//! The engine: the request path from admission to reply. It joins the shards and Raft.
 //!
 //! | folder | what it does |
 //! |---|---|
-//! | `turn` | a core's work, turn after turn, from the start to the stop |
-//! | `request` | what becomes of a request |
-//! | `core` | what a core owns, and what cores tell each other |
+//! | `event_loop` | a core's iterations, from the start to the stop |
+//! | `request` | admits and routes a request, on its connection's core |
+//! | `core` | one core's state, and the messages between cores |
 //! | `order` | batches into log entries, entries into deliveries |
-//! | `pubsub` | who listens to what, and messages on their way |
-//! | `eventual` | databases without a log, between the nodes |
-//! | `tracking` | who has read what, and is told when it changes |
-//! | `raft_core` | what one core has besides: the group, the log, checkpoints |
-//! | `cluster` | this node among others |
-//! | `replicas` | servers of Redis that follow this node |
+//! | `raft_core` | what core 0 has besides: the Raft group, the log, checkpoints |
+//! | `cluster` | bootstrap, membership, and calls between nodes |
+//!
+//! Pub/sub, tracking, eventual databases and `PSYNC` are modules of their own, with private state. The engine calls
+//! them from `request/features.rs` and `core/outbox.rs`, and from the event loop.
 //!
 //! Invariants
-//! - Every change of a keyspace is a mutation in a batch; there is no other way.
+//! - Every change of a shard's keyspace is a mutation in a batch.
 //! - Replies leave a connection in the order of its requests.
-//! - A connection's read that stands behind its own write runs behind it: it travels with the
-//!   batch. A write that stands behind a read on another core waits for that read.
-//! - What one core has between its connections and the log, or a read index, is bounded in bytes;
-//!   past the bound, connections are not read.
+//! - A read after a write of its connection travels with the batch, and runs after it. A write after a read on
+//!   another core waits for that read.
+//! - What a core has between its connections and the log, or a read index, is bounded in bytes; past the bound,
+//!   connections are not read.
 //! - The sequencer delivers entries, and reads between entries, to all shards in one order.
 //!
-//! Not done here: sockets (`server/`), an application's calls (`embed/`), agreement (`raft/`).
+//! Not done here: sockets (`server`), in-process calls, consensus (`raft`).
 
 mod cluster;
 mod core;
@@ -44,7 +42,7 @@ pub use event_loop::simulated;
 pub use event_loop::{Core, Front, Running, start};
 pub use order::sequencer::Sequencer;
 pub use raft_core::recover;
-pub use request::dispatch::{Flow, Resolved};
+pub use request::dispatch::Resolved;
 
 /// The path under which released versions name the type of `embed::Parts::layout`.
 pub use crate::layout::Layout;

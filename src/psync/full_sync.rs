@@ -34,9 +34,9 @@ pub enum Destination {
 
 /// A snapshot to be sent.
 pub struct Snapshot {
-    pub destination: Destination,
-    pub receiver: Receiver,
-    pub has_functions: bool,
+    destination: Destination,
+    receiver: Receiver,
+    has_functions: bool,
 }
 
 /// Refuses a copy of a keyspace that holds only a part of its source's keys.
@@ -53,6 +53,14 @@ pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
 }
 
 impl Snapshot {
+    pub fn of(destination: Destination, receiver: Receiver, catalog: &Catalog) -> Snapshot {
+        Snapshot {
+            destination,
+            receiver,
+            has_functions: catalog.libraries().next().is_some(),
+        }
+    }
+
     /// Starts a thread that writes the newest checkpoint to `feeder`. If that fails, the feed ends inside the file.
     ///
     /// # Errors
@@ -64,7 +72,7 @@ impl Snapshot {
                 tracing::warn!("snapshot for {} failed: {why}", self.name());
             }
         };
-        let thread = std::thread::Builder::new().name("outpour".into());
+        let thread = std::thread::Builder::new().name("full-sync".into());
         let thread = thread.spawn(send).map_err(|error| error.to_string());
         thread.map(drop)
     }

@@ -1,26 +1,26 @@
-//! Replicas of Redis or Valkey that follow this node by `PSYNC`.
+//! This node as the primary of Redis or Valkey replicas (`PSYNC`), and as the source of snapshots (`SYNC`, backups).
 //!
 //! ```text
-//! shards --Part--> join.rs (Raft core) --Piece--> stream.rs --> the cores of the replicas' connections
+//! shards --Part--> merge.rs (Raft core) --Piece--> stream.rs --> the cores of the replicas' connections
 //! ```
-//! Every shard writes down what it changes, as commands (`command/propagation.rs`), while somebody follows and not
-//! otherwise. The Raft core joins the shards' parts in the order of the log. A replica is first sent a checkpoint,
-//! then what stands behind its place in the log.
+//! Each core has one [`Primary`]. Only while there are replicas, every shard records its changes as commands
+//! (`command/propagation.rs`), and the Raft core merges them in log order. A full sync sends a checkpoint as an RDB
+//! file (`full_sync.rs`), then the commands after its log index.
 //!
 //! Invariants
-//! - A checkpoint at a log index, and the commands behind that index, are the state of this node: none is missing,
-//!   and none comes twice.
+//! - A checkpoint and the commands after its index are this node's state: none is missing or repeated.
 //! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
-//! - A stream belongs to this node and this run. Who followed another node is sent everything.
-//! - What is kept for those who are slow is bounded by `client-output-buffer-limit replica`. Who falls behind that is
-//!   cut off.
+//! - A stream belongs to one run of one node. A replica that comes from another node gets a full sync.
+//! - A replica that exceeds `client-output-buffer-limit replica` is disconnected.
 //!
-//! Not done here: how a connection sends it (`server/connection.rs`), the checkpoint as a file (`full_sync.rs`).
+//! Not done here: writing to the socket (`server/connection.rs`).
 
+mod commands;
 mod full_sync;
 mod losses;
 mod merge;
 mod pipe;
+mod primary;
 mod stream;
 mod translate;
 
@@ -31,16 +31,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::config::{Config, OutputLimit};
 use crate::rdb::Receiver;
 
-use merge::{Joining, Piece};
-use stream::Stream;
+use losses::Losses;
+use merge::{Joining, Part, Piece};
+use stream::{Asked, Backlog, Stream};
 use translate::translate;
 
-pub use full_sync::{Destination, Snapshot, check_complete};
-pub use losses::Losses;
-pub use merge::Part;
-pub use pipe::{Pipe, PipeReader, PipeWriter};
-use stream::Backlog;
-pub use stream::{Asked, Replica, ReplicaView};
+pub use commands::{SyncRequest, put_replicas, replconf};
+pub use pipe::{Pipe, PipeReader};
+pub use primary::{Checkpoints, Message, Primary, Started, back_up};
+pub use stream::{Replica, ReplicaView};
 
 /// Whether anybody follows: then every shard writes down what it changes. All cores share it.
 #[derive(Clone, Default)]
@@ -48,17 +47,17 @@ pub struct HasReplicas(Arc<AtomicBool>);
 
 impl HasReplicas {
     #[inline]
-    pub fn is(&self) -> bool {
+    fn is(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 
-    pub fn set(&self, is_followed: bool) {
+    fn set(&self, is_followed: bool) {
         self.0.store(is_followed, Ordering::SeqCst);
     }
 }
 
 /// A connection that has something to send: its core, and what that knows it by.
-pub type Waiting = (usize, u64);
+type Waiting = (usize, u64);
 
 /// The streams, as the Raft core makes them.
 pub struct Replicas {
@@ -79,7 +78,7 @@ impl Replicas {
 
     /// Lets one more follow. Answers whether it may go on where it was; else it is to be sent a checkpoint that
     /// begins from now on, once the cores know that the node is [`HasReplicas`].
-    pub fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
+    fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
         let mut streams = self.streams.borrow_mut();
         if streams.is_empty() {
             self.joining.borrow_mut().begin_anew();
@@ -132,7 +131,7 @@ impl Replicas {
     }
 
     /// Takes what a shard has changed. Answers who has something to send.
-    pub fn take(&self, part: Part) -> Vec<Waiting> {
+    fn take(&self, part: Part) -> Vec<Waiting> {
         if !self.is_on() {
             return Vec::new();
         }
@@ -147,7 +146,7 @@ impl Replicas {
 
     /// About ten times a second: gives signs of life, cuts off who is silent or slow, and ends a stream when nobody
     /// has followed it for long. Answers whether any goes on, and who has something to send.
-    pub fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<Waiting>) {
+    fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<Waiting>) {
         let limit = config.output_limits().replica;
         let backlog = Backlog {
             bytes: config.backlog_bytes(),
@@ -165,7 +164,7 @@ impl Replicas {
     }
 
     /// Who follows, for `INFO`. The last write is at this index of the log.
-    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+    fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let streams = self.streams.borrow();
         let views = streams.iter().map(|one| one.1.views(written_index, now_ms));
         views.flatten().collect()

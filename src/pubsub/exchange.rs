@@ -1,11 +1,11 @@
-//! One core's part in pub/sub: its listeners, and what is published on it or comes to it.
+//! One core's pub/sub state, and the fan-out of a message to its subscribers, the other cores and the other nodes.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
+use crate::command::census::Detector;
 use crate::command::{Fanout, SPUBLISH, Spec};
-use crate::glob::Refused;
+use crate::layout::Layout;
 use crate::limits::{FORGOTTEN_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
 use crate::resp::Args;
 use crate::slot::slot_of;
@@ -13,10 +13,12 @@ use crate::slot::slot_of;
 use super::audience::{Audience, Listened, Query};
 use super::awaited::{Asker, Awaited, PeersBatch};
 use super::gap::Gap;
-use super::listeners::{Kind, Listeners};
+use super::listeners::Listeners;
+use super::notifications::Notifications;
 use super::progress::{Age, Progress};
 use super::published::{Heard, Published, each_command};
 use super::pushes::Pushes;
+use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
 
 /// How far a message goes.
@@ -27,16 +29,38 @@ pub enum Reach {
     Node,
 }
 
-/// One core's part.
+/// What the cores of a node share.
+#[derive(Clone)]
+pub struct Shared {
+    filter: SubscriberFilter,
+    progress: Progress,
+}
+
+impl Shared {
+    pub fn new(cores: usize) -> Shared {
+        Shared {
+            filter: SubscriberFilter::new(cores),
+            progress: Progress::default(),
+        }
+    }
+}
+
+/// One core's pub/sub state.
 pub struct PubSub {
-    core: usize,
-    listeners: Listeners,
+    pub(super) core: usize,
+    pub(super) raft_core: usize,
+    /// On the Raft core of a cluster.
+    pub(super) relay: Option<Rc<Relay>>,
+    pub(super) notifications: Notifications,
+    /// Which scripts of the catalog publish.
+    pub(super) detector: Detector,
+    pub(super) listeners: Listeners,
     /// For connections of this core; written once a turn.
-    pub pushes: Pushes,
+    pub(super) pushes: Pushes,
     /// For each other core.
-    cores: Vec<Published>,
+    pub(super) cores: Vec<Published>,
     /// For the other nodes.
-    relay: Published,
+    for_peers: Published,
     /// For the witnesses among them: what scripts of this node's clients have published.
     witnesses: Published,
     awaited: Awaited,
@@ -45,29 +69,37 @@ pub struct PubSub {
     peer_bytes: usize,
     /// There are other nodes.
     has_peers: bool,
-    pub progress: Progress,
+    pub(super) progress: Progress,
     /// Of the entry that the shard applies.
     age: Age,
     index: u64,
     /// Log index of the last script that has published in this turn; 0 for none.
     script_index: u64,
     /// What was dropped in this turn that subscribers of other cores may miss.
-    gap: Option<Gap>,
+    pub(super) gap: Option<Gap>,
     /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
-    pub to_disconnect: Vec<u64>,
+    pub(super) to_disconnect: Vec<u64>,
     /// Messages that were dropped and are not in the metrics yet.
-    pub dropped: u64,
+    pub(super) dropped: u64,
 }
 
 impl PubSub {
-    /// Nobody on `core` listens.
-    pub fn new(core: usize, cores: usize, filter: SubscriberFilter, progress: Progress) -> PubSub {
+    /// The state of `core`, without subscribers. `relay` is given on the Raft core of a cluster.
+    pub fn new(core: usize, layout: Layout, shared: Shared, relay: Option<Rc<Relay>>) -> PubSub {
+        let Shared { filter, progress } = shared;
+        if let Some(relay) = &relay {
+            relay.attach(filter.clone(), progress.clone());
+        }
         PubSub {
             core,
+            raft_core: layout.raft_core,
+            relay,
+            notifications: Notifications::default(),
+            detector: Detector::default(),
             listeners: Listeners::new(core, filter),
             pushes: Pushes::default(),
-            cores: (0..cores).map(|_| Published::default()).collect(),
-            relay: Published::default(),
+            cores: (0..layout.cores).map(|_| Published::default()).collect(),
+            for_peers: Published::default(),
             witnesses: Published::default(),
             awaited: Awaited::default(),
             under_way_bytes: 0,
@@ -90,7 +122,7 @@ impl PubSub {
 
     /// Whether connections may publish: what is on its way is within its bound.
     #[inline]
-    pub fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.has_room_on_node() && self.peer_bytes < PUBLISHED_BYTES_MAX
     }
 
@@ -98,11 +130,6 @@ impl PubSub {
     #[inline]
     fn has_room_on_node(&self) -> bool {
         self.under_way_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
-    }
-
-    /// What cores know of each other's subscribers.
-    pub fn filter(&self) -> &SubscriberFilter {
-        self.listeners.filter()
     }
 
     /// What is published from now on comes from the entry with this index and time stamp, or from none.
@@ -114,27 +141,9 @@ impl PubSub {
         };
     }
 
-    /// Whether a subscriber may have missed messages if the entries up to `index` are never applied here.
-    pub fn is_gap_up_to(&self, index: u64) -> bool {
-        self.progress.age(index, u64::MAX) != Age::Replayed
-    }
-
-    /// Connection `id` listens from now on.
-    ///
-    /// # Errors
-    /// A pattern that cannot be compared.
-    pub fn listen(&mut self, id: u64, kind: Kind, name: &[u8]) -> Result<bool, Refused> {
-        self.listeners.listen(id, kind, name)
-    }
-
-    /// Connection `id` does not listen any more. Answers whether it did.
-    pub fn leave(&mut self, id: u64, kind: Kind, name: &[u8]) -> bool {
-        self.listeners.leave(id, kind, name)
-    }
-
-    /// What connection `id` listens to.
-    pub fn names(&self, id: u64, kind: Kind) -> Vec<Arc<[u8]>> {
-        self.listeners.names(id, kind)
+    /// Entries up to `index` are replayed, not new: what they publish was published before this start.
+    pub fn end_replay(&self, index: u64) {
+        self.progress.end_replay(index);
     }
 
     /// Connection `id` is gone, or listens to nothing any more.
@@ -171,7 +180,7 @@ impl PubSub {
     /// Publishes a `PUBLISH` or `SPUBLISH`. Answers how many hear it where that is known at once; else
     /// `asker` makes who is told, where somebody is to be, and [`PubSub::heard`] says it.
     #[inline]
-    pub fn publish(
+    pub(super) fn publish(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -215,7 +224,7 @@ impl PubSub {
             return;
         }
         let published = match fanout {
-            Fanout::Cluster => &mut self.relay,
+            Fanout::Cluster => &mut self.for_peers,
             Fanout::Replica { .. } => &mut self.witnesses,
         };
         // Beyond the bound only the channel travels, so that the other nodes learn of the gap.
@@ -255,7 +264,7 @@ impl PubSub {
     }
 
     /// Has this core's subscribers disconnected that have missed a message of `gap`.
-    pub fn close_gap(&mut self, gap: &Gap) {
+    pub(super) fn close_gap(&mut self, gap: &Gap) {
         self.disconnect(self.listeners.affected_by(gap));
     }
 
@@ -269,11 +278,6 @@ impl PubSub {
         if !self.to_disconnect.is_empty() {
             self.listeners.clear_up(usize::MAX);
         }
-    }
-
-    /// What was dropped in this turn, for the other cores.
-    pub fn take_gap(&mut self) -> Option<Gap> {
-        self.gap.take()
     }
 
     /// This turn's messages have reached the other cores' queues.
@@ -306,7 +310,7 @@ impl PubSub {
             }
         }
         if self.has_peers && reach == Reach::Cluster {
-            self.peer_bytes += added_bytes(&mut self.relay, &add);
+            self.peer_bytes += added_bytes(&mut self.for_peers, &add);
             others += 1;
         }
         (heard, others)
@@ -329,7 +333,7 @@ impl PubSub {
     }
 
     /// Takes what another core of this node published. Answers how many here hear it.
-    pub fn take(&mut self, published: &Published) -> Heard {
+    pub(super) fn take(&mut self, published: &Published) -> Heard {
         let mut heard = Heard {
             bytes: published.commands.len(),
             ..Heard::default()
@@ -345,7 +349,7 @@ impl PubSub {
     }
 
     /// Takes what another node published, for all cores.
-    pub fn take_peers(&mut self, commands: &[u8], batch: &Rc<PeersBatch>) {
+    pub(super) fn take_peers(&mut self, commands: &[u8], batch: &Rc<PeersBatch>) {
         let mut place = 0;
         each_command(commands, |spec, args| {
             let asker = || Asker::Peer {
@@ -360,7 +364,7 @@ impl PubSub {
     }
 
     /// Another core, or the other nodes, have counted. Calls `known` with each asker that can be told.
-    pub fn heard(&mut self, heard: &Heard, mut known: impl FnMut(Asker, u64)) {
+    pub(super) fn heard(&mut self, heard: &Heard, mut known: impl FnMut(Asker, u64)) {
         self.under_way_bytes = self.under_way_bytes.saturating_sub(heard.bytes);
         self.peer_bytes = self.peer_bytes.saturating_sub(heard.peer_bytes);
         for (number, count) in &heard.counts {
@@ -370,19 +374,14 @@ impl PubSub {
         }
     }
 
-    /// What this turn published for core `core`.
-    pub fn take_for_core(&mut self, core: usize) -> Option<Published> {
-        take(&mut self.cores[core])
-    }
-
     /// What this turn published for the other nodes, in this order.
     #[inline]
-    pub fn take_for_peers(&mut self) -> [Option<Published>; 2] {
+    pub(super) fn take_for_peers(&mut self) -> [Option<Published>; 2] {
         let witnesses = take(&mut self.witnesses).map(|published| Published {
             is_for_witnesses: true,
             ..published
         });
-        [witnesses, take(&mut self.relay)]
+        [witnesses, take(&mut self.for_peers)]
     }
 }
 
@@ -394,6 +393,6 @@ fn added_bytes(published: &mut Published, add: impl Fn(&mut Published)) -> usize
 }
 
 #[inline]
-fn take(published: &mut Published) -> Option<Published> {
+pub(super) fn take(published: &mut Published) -> Option<Published> {
     (!published.is_empty()).then(|| std::mem::take(published))
 }

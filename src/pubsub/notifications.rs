@@ -1,17 +1,14 @@
-//! Keyspace notifications: what changes of keys are called in Redis, and who hears of them.
+//! Keyspace notifications.
 //!
-//! Each node tells its own listeners when it applies a change. What the events of the outlet mean stands in
-//! `keyspace/change_sink.rs`; here is what Redis calls them, command by command, where that is not the
-//! command's name.
+//! Each node notifies its own subscribers when it applies a change. `keyspace/change_sink.rs` defines the events;
+//! this module gives them Redis' names, where those differ from the command's. The change feed uses the same names.
 //!
-//! The change feed (`changes/`) has the same names.
-//!
-//! Where nothing is asked for, or nobody could hear it, this costs the test of a flag.
+//! With notifications off, this costs one flag test.
 
 use std::collections::HashSet;
 
 use crate::command::{Group, Spec, keeps_ttl};
-use crate::config::{EventClass, KeyspaceEvents};
+use crate::config::{Config, EventClass, KeyspaceEvents};
 use crate::keyspace::{Change, Event, Events};
 use crate::resp::Args;
 use crate::value::Text;
@@ -119,9 +116,9 @@ const SILENT: &[&str] = &[
     "xreadgroup",
 ];
 
-/// What this node tells its listeners.
+/// `notify-keyspace-events`, prepared for the request path.
 #[derive(Debug, Default)]
-pub struct Notifications {
+pub(super) struct Notifications {
     classes: KeyspaceEvents,
     asked: Events,
     is_on: bool,
@@ -142,47 +139,49 @@ impl Notifications {
             is_on,
         }
     }
+}
 
-    /// The events that are to be noted.
-    #[inline]
-    pub fn asked(&self) -> Events {
-        self.asked
+impl PubSub {
+    /// Applies `notify-keyspace-events`.
+    pub fn configure(&mut self, config: &Config) {
+        self.notifications = Notifications::new(config.keyspace_events());
     }
 
-    /// Whether reads that find no key are told of.
+    /// The keyspace events that commands have to report.
     #[inline]
-    pub fn asks_for_misses(&self) -> bool {
-        self.asked.has(Event::Missed)
+    pub fn events(&self) -> Events {
+        self.notifications.asked
     }
 
-    /// Tells this node's listeners what a command changed.
-    pub fn tell(&self, spec: &Spec, args: Args<'_>, changes: &[Change], pubsub: &mut PubSub) {
-        if self.is_on {
+    /// Notifies this node's subscribers of what a command changed.
+    pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
+        if self.notifications.is_on {
             for (class, name, db, key) in named(spec, args, changes) {
-                self.tell_one(class, name, db, &key.as_bytes(), pubsub);
+                self.notify_one(class, name, db, &key.as_bytes());
             }
         }
     }
 
-    /// Tells of keys that a read did not find.
-    pub fn tell_missed(&self, db: u8, keys: &[Text], pubsub: &mut PubSub) {
+    /// Notifies them of keys that a read did not find.
+    pub fn notify_misses(&mut self, db: u8, keys: &[Text]) {
         for key in keys {
-            self.tell_one(EventClass::Miss, "keymiss", db, &key.as_bytes(), pubsub);
+            self.notify_one(EventClass::Miss, "keymiss", db, &key.as_bytes());
         }
     }
 
-    fn tell_one(&self, class: EventClass, name: &str, db: u8, key: &[u8], pubsub: &mut PubSub) {
-        if !self.classes.has(class) {
+    fn notify_one(&mut self, class: EventClass, name: &str, db: u8, key: &[u8]) {
+        let classes = self.notifications.classes;
+        if !classes.has(class) {
             return;
         }
-        if self.classes.has(EventClass::Keyspace) {
+        if classes.has(EventClass::Keyspace) {
             let mut channel = format!("__keyspace@{db}__:").into_bytes();
             channel.extend_from_slice(key);
-            pubsub.tell(&channel, name.as_bytes());
+            self.tell(&channel, name.as_bytes());
         }
-        if self.classes.has(EventClass::Keyevent) {
+        if classes.has(EventClass::Keyevent) {
             let channel = format!("__keyevent@{db}__:{name}");
-            pubsub.tell(channel.as_bytes(), key);
+            self.tell(channel.as_bytes(), key);
         }
     }
 }

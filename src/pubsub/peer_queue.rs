@@ -23,8 +23,9 @@ use crate::limits::{
 };
 use crate::rt::Moment;
 
+use super::gap::Gap;
+use super::published::{Heard, Published};
 use super::relay::{AFTER_SCRIPT, GAP, PUBLISHED};
-use super::{Gap, Heard, Published};
 
 /// What one core published in a turn, shared by the queues of all other nodes.
 pub struct Batch {

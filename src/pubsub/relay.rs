@@ -31,8 +31,12 @@ use crate::raft::answer::{done, ok, text};
 use crate::raft::{CallError, Group, Member, Transport};
 use crate::rt::{self, Parker, net};
 
+use super::audience::{Audience, Query, Which};
+use super::gap::Gap;
 use super::peer_queue::{Batch, Ended, MessageQueue, Outcomes};
-use super::{Audience, Gap, Progress, Published, Query, SubscriberFilter, Which};
+use super::progress::Progress;
+use super::published::Published;
+use super::subscriber_filter::SubscriberFilter;
 
 pub const PUBLISHED: u8 = 10;
 pub const AUDIENCE: u8 = 11;
@@ -90,7 +94,7 @@ impl Relay {
     }
 
     /// Takes what this node's cores share. Once, before they serve.
-    pub fn attach(&self, filter: SubscriberFilter, progress: Progress) {
+    pub(super) fn attach(&self, filter: SubscriberFilter, progress: Progress) {
         self.cores.get_or_init(|| (filter, progress));
     }
 

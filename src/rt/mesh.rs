@@ -14,6 +14,11 @@ const MESSAGES_PER_SENDER: usize = 128;
 /// Messages with the core that they are from, oldest first.
 type Queue<M> = Arc<ArrayQueue<(usize, M)>>;
 
+/// Sends messages of one kind to the cores of a node, the sender's own included. Messages to one core keep their order.
+pub trait Outbox<M> {
+    fn send(&mut self, core: usize, message: M);
+}
+
 /// One core's ends of the queues.
 pub struct Mesh<M> {
     core: usize,

@@ -1,9 +1,9 @@
 //! One connection: what came, the client that asked, its replies, and its end.
 
-use crate::client::Client;
+use crate::client::{Client, Flow};
 use crate::clock;
 use crate::limits::{INPUT_BYTES_PAUSE, LINGER_SILENCE_MS, OUTPUT_BYTES_PAUSE};
-use crate::node::{Engine, Flow};
+use crate::node::Engine;
 use crate::psync::Replica;
 use crate::rt::Ring;
 use crate::session::Role;

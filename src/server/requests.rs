@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use crate::client::Client;
+use crate::client::{Client, Flow};
 use crate::keyspace::AHEAD;
 use crate::limits::{STRANGERS_ARGS_MAX, STRANGERS_BULK_BYTES_MAX};
-use crate::node::{Engine, Flow, Resolved};
+use crate::node::{Engine, Resolved};
 use crate::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
 
 /// What a core decodes requests with; one for all its connections.

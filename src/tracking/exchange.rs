@@ -1,11 +1,11 @@
-//! One core's part in tracking: what is read and changed on it, and what other cores tell it of that.
+//! One core's tracking state: the readers of its shard's keys, and the invalidations that wait to be sent.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::layout::Layout;
 use crate::limits::{FORGOTTEN_PER_TURN_MAX, TRACKING_CUT_OFF_MS};
-use crate::resp::Error;
+use crate::rt::mesh::Outbox;
 use crate::slot::{shard_of, slot_of};
 
 use super::news::{ClientAt, Forgotten, News, Redirected, Stale};
@@ -16,10 +16,12 @@ use super::trackers::Trackers;
 /// One core's part.
 pub struct Tracking {
     pub(super) core: usize,
-    layout: Layout,
+    pub(super) layout: Layout,
+    /// Whether any connection of the node tracked at the last [`Tracking::refresh`].
+    pub(super) is_active: bool,
     pub(super) prefixes: Prefixes,
     /// Who has read the keys of this core's shard.
-    table: Table,
+    pub(super) table: Table,
     /// See `tracking-table-max-keys`.
     keys_max: usize,
     /// For each core, this one included, what its connections are to forget.
@@ -58,6 +60,7 @@ impl Tracking {
         Tracking {
             core,
             layout,
+            is_active: false,
             prefixes: Prefixes::new(core, trackers),
             table: Table::default(),
             keys_max: 0,
@@ -73,25 +76,17 @@ impl Tracking {
         self.keys_max = keys_max.div_ceil(self.layout.shards);
     }
 
-    /// Whether any connection of the node tracks.
+    /// Reads whether any connection of the node tracks. Must precede every message from another core: a tracked read
+    /// may be in it.
     #[inline]
-    pub fn are_there(&self) -> bool {
-        self.prefixes.trackers().are_there()
+    pub fn refresh(&mut self) {
+        self.is_active = self.prefixes.trackers().are_there();
     }
 
-    /// Connection `id` tracks from now on, and follows these prefixes besides those that it does.
-    pub fn begin(&mut self, id: u64, prefixes: &[&[u8]]) {
-        self.prefixes.begin(id, prefixes);
-    }
-
-    /// Why connection `id` cannot follow these prefixes, where it cannot.
-    pub fn overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
-        self.prefixes.overlap(id, prefixes)
-    }
-
-    /// What connection `id` follows, in order.
-    pub fn prefixes_of(&self, id: u64) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.prefixes.of(id).into_iter().flatten()
+    /// Whether commands have to be reported, as of the last [`Tracking::refresh`].
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active
     }
 
     /// Connection `id` does not track any more, or is gone.
@@ -103,7 +98,7 @@ impl Tracking {
     /// which there is no room. Answers whether there is more.
     pub fn clear_up(&mut self) -> bool {
         let more = self.prefixes.clear_up(FORGOTTEN_PER_TURN_MAX);
-        if !self.are_there() {
+        if !self.prefixes.trackers().are_there() {
             // Whoever begins has read nothing.
             self.table.clear();
         }
@@ -122,7 +117,7 @@ impl Tracking {
     }
 
     /// The core of a key's shard.
-    pub fn home_of(&self, key: &[u8]) -> usize {
+    pub(super) fn home_of(&self, key: &[u8]) -> usize {
         match self.layout.shards {
             1 => self.layout.core_of(0),
             shards => self.layout.core_of(shard_of(slot_of(key), shards)),
@@ -130,14 +125,14 @@ impl Tracking {
     }
 
     /// Somebody has read a key of this core's shard.
-    pub fn read(&mut self, key: &[u8], by: ClientAt) {
+    pub(super) fn read(&mut self, key: &[u8], by: ClientAt) {
         self.table.remember(key, by);
         // Where far less is allowed suddenly, the turns see to it.
         self.make_room(2);
     }
 
     /// A key of this core's shard has changed: who has read it is told.
-    pub fn changed(&mut self, key: &[u8], by: Option<ClientAt>) {
+    pub(super) fn changed(&mut self, key: &[u8], by: Option<ClientAt>) {
         if let Some(readers) = self.table.forget(key) {
             self.tell_readers(readers, by);
         }
@@ -152,7 +147,7 @@ impl Tracking {
     }
 
     /// Any key has changed on this core: the cores are told where somebody follows prefixes.
-    pub fn changed_here(&mut self, key: &[u8], by: Option<ClientAt>) {
+    pub(super) fn changed_here(&mut self, key: &[u8], by: Option<ClientAt>) {
         let mut shared: Option<Arc<[u8]>> = None;
         for core in 0..self.layout.cores {
             if self.prefixes.trackers().follow(core) {
@@ -162,8 +157,8 @@ impl Tracking {
         }
     }
 
-    /// Whole databases have changed, and nobody has read anything since.
-    pub fn flushed(&mut self) {
+    /// Whole databases have changed: every connection of this core is to drop its cache.
+    pub(super) fn flushed(&mut self) {
         self.table.clear();
         self.is_void = true;
     }
@@ -171,11 +166,6 @@ impl Tracking {
     /// The keys of this core's shard are being replaced, and nobody reads them.
     pub fn forget_readers(&mut self) {
         self.table.clear();
-    }
-
-    /// Has every connection of this core forget everything.
-    pub fn forget_everything(&mut self) {
-        self.is_void = true;
     }
 
     /// About ten times a second: while the node is cut off from its leader, changes go unheard, and nothing is
@@ -190,17 +180,19 @@ impl Tracking {
         }
     }
 
-    /// What this turn found for another core.
-    pub fn take_for_core(&mut self, core: usize) -> [Option<News>; 2] {
+    /// Sends this iteration's invalidations for another core.
+    pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<News>) {
         let (stale, redirected) = (&mut self.stale[core], &mut self.redirected[core]);
-        [
-            (!stale.is_empty()).then(|| News::Stale(std::mem::take(stale))),
-            (!redirected.is_empty()).then(|| News::Redirected(std::mem::take(redirected))),
-        ]
+        if !stale.is_empty() {
+            out.send(core, News::Stale(std::mem::take(stale)));
+        }
+        if !redirected.is_empty() {
+            out.send(core, News::Redirected(std::mem::take(redirected)));
+        }
     }
 
     /// Whether connections of this core are to be told something.
-    pub fn has_news(&self) -> bool {
+    pub(super) fn has_news(&self) -> bool {
         self.is_void || !self.stale[self.core].is_empty() || !self.redirected[self.core].is_empty()
     }
 

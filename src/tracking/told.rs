@@ -93,7 +93,7 @@ impl Tracking {
             News::Read(by, keys) => keys.iter().for_each(|key| self.read(key, by)),
             News::Changed(by, keys) => keys.iter().for_each(|key| self.changed(key, by)),
             News::Flushed => self.flushed(),
-            News::Replaced => self.forget_everything(),
+            News::Replaced => self.is_void = true,
             News::Stale(mut stale) => {
                 let own = &mut self.stale[self.core];
                 own.read.append(&mut stale.read);

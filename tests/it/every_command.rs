@@ -69,7 +69,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("REPLCONF capa psync2", "OK"), ("REPLCONF capa", "-ERR syntax error"), ("SYNC x", "-ERR wrong number of arguments for 'sync' command"),
     ("SUBSCRIBE c", "[subscribe c :1]"), ("PSUBSCRIBE c*", "[psubscribe c* :2]"), ("SSUBSCRIBE c", "[ssubscribe c :1]"), ("PING", "[pong ]"), ("GET k", "-ERR Can't execute 'get': *"),
     ("UNSUBSCRIBE", "[unsubscribe c :1]"), ("PUNSUBSCRIBE", "[punsubscribe c* :0]"), ("SUNSUBSCRIBE", "[sunsubscribe c :0]"), ("UNSUBSCRIBE", "[unsubscribe nil :0]"), ("PING", "PONG"),
-    ("SYNC", "-ERR the data needs REPLCONF capa eof before it*"), ("PSYNC ? -1", "-ERR the data needs REPLCONF capa eof before it*"), ("PSYNC ? x", "-ERR value is not an integer or out of range"),
+    ("SYNC", "-ERR send REPLCONF capa eof first*"), ("PSYNC ? -1", "-ERR send REPLCONF capa eof first*"), ("PSYNC ? x", "-ERR value is not an integer or out of range"),
     ("SCRIPT DEBUG YES", "-ERR there is no debugger for scripts"),
     ("SCRIPT KILL", "-NOTBUSY No scripts in execution right now."),
     ("FUNCTION KILL", "-NOTBUSY No scripts in execution right now."),

@@ -6,11 +6,12 @@ use std::rc::Rc;
 
 use futures::channel::oneshot;
 
+use quorate::client::Flow;
 use quorate::client::{Client, ClientView, Clients, Wait};
 use quorate::config::{Config, Name};
 use quorate::metrics::Counters;
+use quorate::node::Engine;
 use quorate::node::simulated::Wires;
-use quorate::node::{Engine, Flow};
 use quorate::resp::{Args, Decoded, Decoder};
 
 use crate::reply::Reply;

@@ -36,7 +36,7 @@ use futures::future::LocalBoxFuture;
 use crate::address::NodeAddress;
 use crate::clock;
 use crate::error::Unavailable;
-use crate::eventual::sync::{EVENTUAL, Exchange};
+use crate::eventual::{EVENTUAL, Exchange};
 use crate::limits::SCRIPT_BUSY_MS;
 use crate::lua;
 use crate::node::order::entry;

@@ -1,4 +1,4 @@
-//! What one core knows and owns. What it does with it, turn after turn: `turn`; what clients ask of
+//! What one core knows and owns. What it does with it, turn after turn: `event_loop`; what clients ask of
 //! it: `request`.
 
 use std::cell::Cell;
@@ -9,23 +9,24 @@ use crossbeam::channel::Sender;
 
 use crate::acl::Users;
 use crate::catalog::{Catalog, Source};
+use crate::client::Commands;
 use crate::clock;
-use crate::command::census::Detector;
 use crate::config::{Config, Consistency, Durability};
+use crate::eventual::{Eventual, Runner};
 use crate::layout::Layout;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::raft_core::Raft;
-use crate::node::raft_status::NodeStatus;
+use crate::node::raft_core::{Raft, SEED};
+use crate::node::raft_status::{Authority, NodeStatus};
 use crate::rt::mesh::Mesh;
 use crate::shard::Shard;
 
 use super::auth_throttle::AuthThrottle;
 use super::barrier::Barrier;
 use super::event::Event;
-use super::eventual::Eventual;
-use super::message::{Message, Reads};
+use super::eventual_host::EventualHost;
+use super::message::Message;
 use super::outbox::Outboxes;
 use super::removals::Removals;
 use super::scatter_gather::Gathers;
@@ -41,8 +42,6 @@ pub struct Engine {
     pub(in crate::node) catalog: Arc<Catalog>,
     /// Its users, as connections know them.
     pub(in crate::node) users: Arc<Users>,
-    /// Which of its scripts publish.
-    pub(in crate::node) publishing: Detector,
     /// The turn's time.
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
@@ -82,7 +81,7 @@ pub struct DefaultLevels {
 pub struct Left {
     /// Reads of other cores that there was no time for, with the core they came from. What a
     /// connection may have under way bounds them.
-    pub reads: Vec<(usize, Reads)>,
+    pub reads: Vec<(usize, Commands)>,
     pub removals: Removals,
     /// Connections whose users have changed and whose command may wait for a key.
     pub revised: Vec<u64>,
@@ -151,11 +150,10 @@ impl Engine {
         let memory = shared.memory.clone();
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
-            if let Some(relay) = raft.relay() {
-                relay.attach(shared.listeners.clone(), shared.progress.clone());
-            }
         }
-        let mut out = Outboxes::new(layout, mesh, &config, shared);
+        let mut out = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
+        let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
+        let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
         if let (Some(change_buffer), Some(shard)) = (&mut out.change_buffer, &shard) {
             change_buffer.reached(shard.applied());
         }
@@ -171,7 +169,7 @@ impl Engine {
             levels: DefaultLevels::of(&config),
             barrier: Barrier::new(&config),
             writes: Writes::new(core),
-            eventual: Eventual::new(layout.cores),
+            eventual: Eventual::new(core, layout, SEED, sync),
             out,
             left: Left::default(),
             gathers: Gathers::default(),
@@ -184,7 +182,6 @@ impl Engine {
             config,
             catalog: Arc::default(),
             users: Arc::default(),
-            publishing: Detector::default(),
         }
     }
 
@@ -218,6 +215,15 @@ impl Engine {
         self.stand.standing.leads()
     }
 
+    /// Whether this node is in touch with a quorum, as far as this core knows.
+    pub(in crate::node) fn has_quorum(&self) -> bool {
+        match self.stand.standing.authority {
+            Authority::Alone | Authority::Follower { .. } => true,
+            Authority::Leader { has_quorum } => has_quorum,
+            Authority::Lost | Authority::Down => false,
+        }
+    }
+
     /// How this node sees its cluster now; on the Raft core only.
     pub fn cluster_view(&self) -> Option<ClusterView> {
         self.raft.as_ref().map(Raft::cluster_view)
@@ -243,6 +249,25 @@ impl Engine {
         self.shard.as_ref().and_then(Shard::fault)
     }
 
+    /// The eventual databases, ready to run commands.
+    #[inline]
+    pub(in crate::node) fn eventual(&mut self) -> Runner<'_, EventualHost<'_>> {
+        Runner {
+            state: &mut self.eventual,
+            host: EventualHost {
+                out: &mut self.out,
+                metrics: &mut self.metrics,
+                gathers: &mut self.gathers,
+                memory: &self.memory,
+                shard: self.shard.as_ref(),
+                by: None,
+            },
+            catalog: &self.catalog,
+            config: &self.config,
+            now_ms: self.now_ms,
+        }
+    }
+
     /// Publishes the size of this core's data for `maxmemory`. Does nothing in the server.
     #[inline]
     pub(in crate::node) fn publish_memory(&self) {
@@ -259,7 +284,7 @@ impl Engine {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {
                     let message = Message::Submit(submission.into());
-                    self.out.mesh.send(self.layout.raft_core, message);
+                    self.out.mail.mesh.send(self.layout.raft_core, message);
                 }
             }
         }

@@ -1,12 +1,13 @@
 //! What cores tell each other. A message carries a batch.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::acl::User;
 use crate::catalog::Catalog;
-use crate::client::Wait;
+use crate::client::{Commands, Wait};
 use crate::error::Unavailable;
-use crate::eventual::sync::News as EventualNews;
+use crate::eventual;
 use crate::keyspace::Victims;
 use crate::metrics::SlowEntry;
 use crate::node::cluster::digests::Point;
@@ -14,18 +15,18 @@ use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::NodeStatus;
-use crate::psync::Part;
-use crate::pubsub::{Gap, Heard, Published};
+use crate::psync;
+use crate::pubsub;
+use crate::rt::mesh::{Mesh, Outbox};
 use crate::shard::{Caller, Delivery, Ending, Local, ShardMessage, WaiterId};
-use crate::tracking::News;
+use crate::tracking;
 
-use super::eventual::Changed;
 use super::scatter_gather::{Answer, Question};
 
 /// A message between two cores of a node.
 pub enum Message {
     /// Reads for the receiver's shard.
-    Reads(Box<Reads>),
+    Reads(Box<Commands>),
     /// Replies for the receiver's connections.
     Replies(Box<Replies>),
     /// A turn's batch, for the Raft core.
@@ -59,24 +60,10 @@ pub enum Message {
     /// A question, with the number that its answer bears.
     Question(u64, Box<Question>),
     Answer(u64, Box<Answer>),
-    /// What the sender published, for those who listen on the receiver's core.
-    Published(Box<Published>),
-    /// The same for the other nodes: to the Raft core.
-    Relay(Box<Published>),
-    /// How many hear what the receiver published.
-    Heard(Box<Heard>),
-    /// Messages were dropped after those that the sender has sent so far.
-    Gap(Arc<Gap>),
     /// A command of this connection of the receiver's was slow.
     Slow(u64, Box<SlowEntry>),
     /// What clients of the sender asked, for the receiver's that watch (`MONITOR`): lines.
     Shown(Vec<u8>),
-    /// What was read and changed, and who is told of it.
-    Tracking(Box<News>),
-    /// To the Raft core: what replicas of Redis are told of the sender's shard.
-    Propagated(Box<Part>),
-    /// There is something to be sent to a replica of Redis, by this connection of the receiver's.
-    HasMore(u64),
     /// From shard to shard.
     Shard(ShardMessage),
     /// The command of a client of the receiver's waits for a key from now on.
@@ -91,20 +78,10 @@ pub enum Message {
     EndWait(WaiterId, Ending),
     /// The same: its user has changed.
     Revised(WaiterId, Arc<User>),
-    /// Commands for the receiver's part of the eventual databases.
-    EventualCommands(Box<Reads>),
-    /// What has changed there, for the other nodes; to the Raft core.
-    EventualChanged(Box<Changed>),
-    /// From the Raft core: how eventual databases stand between the nodes.
-    EventualNews(EventualNews),
-}
-
-/// Reads that need no place in the log.
-#[derive(Default)]
-pub struct Reads {
-    pub callers: Vec<Caller>,
-    /// The reads as mutations, one after the other.
-    pub commands: Vec<u8>,
+    PubSub(pubsub::Message),
+    Tracking(Box<tracking::News>),
+    Psync(psync::Message),
+    Eventual(eventual::Message),
 }
 
 /// Encoded replies, one after the other.
@@ -126,6 +103,45 @@ impl From<&Outgoing> for Message {
             Outgoing::Answer(local, answers) => {
                 Message::AnsweredElsewhere(local.clone(), answers.clone())
             }
+        }
+    }
+}
+
+impl From<pubsub::Message> for Message {
+    fn from(message: pubsub::Message) -> Message {
+        Message::PubSub(message)
+    }
+}
+
+impl From<tracking::News> for Message {
+    fn from(message: tracking::News) -> Message {
+        Message::Tracking(message.into())
+    }
+}
+
+impl From<psync::Message> for Message {
+    fn from(message: psync::Message) -> Message {
+        Message::Psync(message)
+    }
+}
+
+impl From<eventual::Message> for Message {
+    fn from(message: eventual::Message) -> Message {
+        Message::Eventual(message)
+    }
+}
+
+/// One core's queues: to and from the other cores, and to itself.
+pub struct Mailbox {
+    pub mesh: Mesh<Message>,
+    pub to_self: VecDeque<Message>,
+}
+
+impl<M: Into<Message>> Outbox<M> for Mailbox {
+    fn send(&mut self, core: usize, message: M) {
+        match core == self.mesh.core() {
+            true => self.to_self.push_back(message.into()),
+            false => self.mesh.send(core, message.into()),
         }
     }
 }

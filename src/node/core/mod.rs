@@ -1,12 +1,12 @@
 //! One core's state: what it owns, and what cores tell each other.
 //!
-//! Not done here: what happens in a turn (`turn`), what clients ask for (`request`).
+//! Not done here: what happens in a turn (`event_loop`), what clients ask for (`request`).
 
 pub mod auth_throttle;
 pub mod barrier;
 pub mod engine;
 pub mod event;
-pub mod eventual;
+pub mod eventual_host;
 pub mod message;
 pub mod monitors;
 pub mod oom;
@@ -14,5 +14,5 @@ pub mod outbox;
 mod removals;
 pub mod scatter_gather;
 pub mod shared;
-mod tracked;
+pub mod slot_scan;
 mod writes;

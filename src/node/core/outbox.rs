@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::acl::User;
 use crate::changes::ChangeBuffer;
-use crate::client::{Clients, Wait};
+use crate::client::{Clients, Commands, NOBODY, Wait};
 use crate::clock;
 use crate::command::{At, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret};
 use crate::config::Config;
@@ -16,27 +16,33 @@ use crate::metrics::{
     COMMAND, CoreMetrics, FAST_COMMAND, Refusal, SlowEntry, Timing, short_bytes_max,
 };
 use crate::node::cluster::digests::Point;
-use crate::node::order::submission::NOBODY;
-use crate::psync::HasReplicas;
-use crate::pubsub::{Gap, Notifications, PubSub, each_change};
+use crate::node::raft_core::Raft;
+use crate::psync::Primary;
+use crate::pubsub::{PubSub, each_change};
 use crate::resp::{Args, Reply};
-use crate::rt::mesh::Mesh;
+use crate::rt::mesh::{Mesh, Outbox};
 use crate::session::Session;
 use crate::shard::{Caller, Delivery, Host, ShardMessage, WaiterId};
-use crate::tracking::{ClientAt, Tracking};
+use crate::tracking::{self, ClientAt, Tracking};
 use crate::value::Digest;
 
-use super::message::{Message, Reads, Replies};
+use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
 use super::scatter_gather::{Answer, Question};
 use super::shared::Shared;
+
+/// The keyspace events that the change feed records.
+const FEED_EVENTS: Events = tracking::EVENTS
+    .with(Event::Besides(""))
+    .with(Event::Flushed)
+    .with(Event::Swapped);
 
 /// What leaves this core at the end of the turn.
 pub(in crate::node) struct Outboxes {
     pub(super) core: usize,
     pub(super) layout: Layout,
-    pub mesh: Mesh<Message>,
-    pub reads: Vec<Reads>,
+    pub mail: Mailbox,
+    pub reads: Vec<Commands>,
     replies: Vec<Replies>,
     /// Commands that take as long are noted in the slow log, the latency monitor, or both.
     pub slow_us_min: u64,
@@ -46,34 +52,37 @@ pub(in crate::node) struct Outboxes {
     slow_ids: Arc<AtomicU64>,
     latency_us_min: u64,
     refusals_len_max: usize,
-    /// What this core asks itself.
-    pub to_self: VecDeque<Message>,
     pub pubsub: PubSub,
-    pub notifications: Notifications,
     pub monitors: Monitors,
     pub tracking: Tracking,
-    /// Somebody on this node tracks, on any core.
-    pub is_tracked: bool,
-    /// The events that somebody on this node wants to hear of.
+    pub psync: Primary,
+    /// The keyspace events that some observer on this node needs.
     pub asked: Events,
-    pub followed: HasReplicas,
-    /// The log index up to which the Raft core has all that this core's shard tells replicas of Redis.
-    pub passed_upto: Option<u64>,
     /// Writes the change feed, where there is one.
     pub change_buffer: Option<ChangeBuffer>,
 }
 
 impl Outboxes {
     /// Empty ones of core `mesh.core()`.
-    pub fn new(layout: Layout, mesh: Mesh<Message>, config: &Config, shared: Shared) -> Self {
+    pub fn new(
+        layout: Layout,
+        mesh: Mesh<Message>,
+        raft: Option<&Raft>,
+        config: &Config,
+        shared: Shared,
+    ) -> Self {
         let core = mesh.core();
         let shard = layout.shard_on(core);
         let change_buffer = shared.changes.zip(shard);
+        let replicas = raft.map(|raft| raft.state_machine.replicas.clone());
         let mut out = Outboxes {
             core,
             layout,
-            mesh,
-            reads: (0..layout.cores).map(|_| Reads::default()).collect(),
+            mail: Mailbox {
+                mesh,
+                to_self: VecDeque::new(),
+            },
+            reads: (0..layout.cores).map(|_| Commands::default()).collect(),
             replies: (0..layout.cores).map(|_| Replies::default()).collect(),
             slow_us_min: 0,
             slowlog_us_min: 0,
@@ -82,15 +91,16 @@ impl Outboxes {
             slow_ids: shared.slow_ids,
             latency_us_min: 0,
             refusals_len_max: 0,
-            to_self: VecDeque::new(),
-            pubsub: PubSub::new(core, layout.cores, shared.listeners, shared.progress),
-            notifications: Notifications::default(),
+            pubsub: PubSub::new(
+                core,
+                layout,
+                shared.pubsub,
+                raft.and_then(Raft::relay).cloned(),
+            ),
             monitors: Monitors::new(layout.cores),
             tracking: Tracking::new(core, layout, shared.trackers),
-            is_tracked: false,
+            psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
             asked: Events::NONE,
-            followed: shared.followed,
-            passed_upto: None,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
         out.configure(config);
@@ -113,9 +123,24 @@ impl Outboxes {
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.refusals_len_max = config.acl_log_len_max();
         self.slow_us_min = self.slowlog_us_min.min(self.latency_us_min);
-        self.notifications = Notifications::new(config.keyspace_events());
+        self.pubsub.configure(config);
         self.tracking.set_keys_max(config.tracked_keys_max());
-        self.look_at_trackers();
+        self.refresh_observers();
+    }
+
+    /// Reads whether a client of this node tracks, and whether a Redis replica follows. Must precede every message
+    /// from another core: a tracked read may be in it, or the checkpoint with which a replica begins.
+    #[inline]
+    pub fn refresh_observers(&mut self) {
+        self.tracking.refresh();
+        self.asked = match (self.tracking.is_active(), &self.change_buffer) {
+            (false, None) => self.pubsub.events(),
+            (true, None) => self.pubsub.events().or(tracking::EVENTS),
+            (_, Some(_)) => self.pubsub.events().or(FEED_EVENTS),
+        };
+        if self.psync.is_active() {
+            self.asked = self.asked.or(Events::PASSED_ON);
+        }
     }
 
     /// Counts something that a user was refused, and keeps it for `ACL LOG`.
@@ -248,10 +273,9 @@ impl Outboxes {
                 _ => {}
             }
         }
-        self.notifications
-            .tell(spec, args, changes, &mut self.pubsub);
-        if self.is_tracked {
-            self.note_changed(by, changes);
+        self.pubsub.notify(spec, args, changes);
+        if self.tracking.is_active() {
+            self.tracking.note_changed(by, changes, &mut self.mail);
         }
     }
 
@@ -264,26 +288,9 @@ impl Outboxes {
         }
     }
 
-    /// Has every core disconnect the subscribers of `gap`, after what was published before it.
-    #[cold]
-    pub fn announce_gap(&mut self, gap: Gap) {
-        self.pubsub.close_gap(&gap);
-        let gap = Arc::new(gap);
-        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            if let Some(published) = self.pubsub.take_for_core(core) {
-                self.mesh.send(core, Message::Published(published.into()));
-            }
-            self.mesh.send(core, Message::Gap(gap.clone()));
-        }
-    }
-
     /// Sends to any core, this one included.
     pub(in crate::node) fn send(&mut self, core: usize, message: Message) {
-        if core == self.core {
-            self.to_self.push_back(message);
-        } else {
-            self.mesh.send(core, message);
-        }
+        self.mail.send(core, message);
     }
 
     /// Whether something waits to be written to connections that listen, watch or track, or to be forgotten.
@@ -294,7 +301,21 @@ impl Outboxes {
     /// Shows lines to those of this core who watch.
     pub fn show(&mut self, lines: &[u8]) {
         let watching = self.monitors.own.iter().copied();
-        self.pubsub.pushes.add_written(lines, watching);
+        self.pubsub.push_encoded(lines, watching);
+    }
+
+    /// Connection `id` is no monitor any more.
+    pub fn end_monitor(&mut self, id: u64) {
+        self.monitors.own.retain(|own| *own != id);
+        if self.monitors.own.is_empty() {
+            for core in 0..self.layout.cores {
+                // Nobody waits for the answers.
+                self.send(
+                    core,
+                    Message::Question(0, Question::Watch(self.core, false).into()),
+                );
+            }
+        }
     }
 
     /// A client of another node is answered.
@@ -303,11 +324,6 @@ impl Outboxes {
         let mut reply = Vec::new();
         write(&mut reply);
         self.send(self.layout.raft_core, Message::Proxied(*caller, reply));
-    }
-
-    /// Asks a core.
-    pub fn ask(&mut self, core: usize, number: u64, question: Question) {
-        self.send(core, Message::Question(number, Box::new(question)));
     }
 
     /// Answers a core's question.
@@ -319,38 +335,31 @@ impl Outboxes {
         if self.layout.cores == 1 {
             return self.pubsub.flushed();
         }
-        if let Some(gap) = self.pubsub.take_gap() {
-            self.announce_gap(gap);
-        }
-        // Before any reply: who publishes behind that comes behind this.
+        // Before any reply: what a client publishes after that reply must follow these messages.
+        self.pubsub.send_to_cores(&mut self.mail);
         for core in 0..self.layout.cores {
-            if let Some(published) = self.pubsub.take_for_core(core) {
-                self.mesh.send(core, Message::Published(published.into()));
-            }
             // This core's own wait for its next turn, where a request was taken late in this one.
             if core != self.core
                 && let Some(lines) = self.monitors.take(core)
             {
-                self.mesh.send(core, Message::Shown(lines));
+                self.mail.mesh.send(core, Message::Shown(lines));
             }
         }
         for core in 0..self.layout.cores {
             if !self.reads[core].callers.is_empty() {
                 let reads = std::mem::take(&mut self.reads[core]);
-                self.mesh.send(core, Message::Reads(reads.into()));
+                self.mail.mesh.send(core, Message::Reads(reads.into()));
             }
             if !self.replies[core].callers.is_empty() {
                 let replies = std::mem::take(&mut self.replies[core]);
-                self.mesh.send(core, Message::Replies(replies.into()));
+                self.mail.mesh.send(core, Message::Replies(replies.into()));
             }
             // Behind the replies: whoever changes what it has read gets both in one piece.
             if core != self.core {
-                for news in self.tracking.take_for_core(core).into_iter().flatten() {
-                    self.mesh.send(core, Message::Tracking(news.into()));
-                }
+                self.tracking.send_to(core, &mut self.mail);
             }
         }
-        self.mesh.flush();
+        self.mail.mesh.flush();
         self.pubsub.flushed();
     }
 }
@@ -547,8 +556,10 @@ impl<C: Clients> Host for Link<'_, C> {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        if self.out.is_tracked && error.is_none() {
-            self.out.note_ran(spec, args, caller);
+        if self.out.tracking.is_active() && error.is_none() {
+            self.out
+                .tracking
+                .note_ran(spec, args, caller, &mut self.out.mail);
         }
         let us = self.metrics.ran(spec.id, timing, error);
         if let (Some(us), Some(caller)) = (us, caller)

@@ -1,14 +1,11 @@
-//! Questions that every core answers, and what is made of the answers: `INFO`, `CLIENT LIST`,
-//! `CONFIG SET` and the like. Far from the path of a request.
+//! Scatter-gather: questions to one or more cores, and what is made of their answers (`INFO`, `CLIENT LIST`,
+//! `CONFIG SET` and the like). Not on the path of reads and writes.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
-use futures::channel::oneshot;
-
 use crate::client::FollowReport;
-use crate::command::Combine;
 use crate::config::Name;
 use crate::eventual::{self, Held};
 use crate::metrics::{CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, Refusal, SlowEntry};
@@ -17,15 +14,16 @@ use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::cluster::view::{Change, ClusterView};
 use crate::node::raft_core::Save;
-use crate::psync::{Asked, Pipe, Replica, ReplicaView};
+use crate::psync::{ReplicaView, Started, SyncRequest};
 use crate::pubsub::{Audience, Listened, PeerAnswer, Query};
-use crate::rdb::Receiver;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
+use crate::rt::mesh::Outbox;
 use crate::session::Redirect;
-use crate::shard::Caller;
 use crate::tracking::Tracked;
 
 use super::barrier::Pause;
+use super::message::{Mailbox, Message};
+use super::slot_scan::SlotScan;
 
 /// What one core asks another.
 #[derive(Debug, Clone)]
@@ -60,10 +58,8 @@ pub enum Question {
     Copies(Awaited, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(Save),
-    /// Raft core: the same, and then send it between two copies of this mark.
-    PourOut(Vec<u8>, Receiver),
-    /// Raft core: let a replica of Redis follow, with a mark for the data that it may have to be sent.
-    Follow(Asked, Vec<u8>),
+    /// Raft core: start a `SYNC` or `PSYNC`.
+    Sync(SyncRequest),
     /// End what the client with this `CLIENT ID` waits for, with an error or as its timeout would.
     Unblock(u64, bool),
     /// What the receiver knows the connection with this `CLIENT ID` by.
@@ -82,10 +78,7 @@ pub enum Question {
     Members,
     /// Raft core: change the cluster.
     Change(Change),
-    /// This command, as `mutation` writes it, on the receiver's part of the eventual databases.
-    Share(Vec<u8>, Caller),
-    /// What another node asks of that.
-    Eventual(eventual::Asked),
+    Eventual(eventual::Question),
     /// The shard's core: keys of its own that lie in a slot, or how many.
     SlotKeys {
         db: u8,
@@ -108,16 +101,11 @@ pub enum Answer {
     /// So many other nodes have it.
     Copies(usize),
     Keys(Vec<Vec<u8>>),
-    /// The reply of a core to its part of a command.
-    Share(usize, Reply<'static>),
-    Bytes(Vec<u8>),
     Audience(Audience),
+    Eventual(eventual::Answer),
+    Sync(Started),
     /// A line that says what has begun.
     Status(&'static str),
-    /// What comes instead of a reply.
-    Pipe(Pipe),
-    /// The same for a replica of Redis, which first gets what is there, where it does not go on where it was.
-    Follows(Replica, Option<Pipe>),
     /// Events of the latency monitor.
     Events(Vec<&'static str>),
     /// Done, or why not.
@@ -176,21 +164,6 @@ pub struct Filter {
     pub age_s_min: Option<u64>,
     /// Not this one.
     pub except: Option<u64>,
-}
-
-/// A walk of this core's shard for another core, or for itself.
-pub(in crate::node) struct SlotScan {
-    /// Whom to answer, under which number.
-    pub from: usize,
-    pub number: u64,
-    pub db: u8,
-    pub slot: u16,
-    /// Keys wanted; `None`: only their count.
-    pub keys_max: Option<usize>,
-    /// Where to go on, in the table's order.
-    pub order: u64,
-    pub keys: Vec<Vec<u8>>,
-    pub count: usize,
 }
 
 /// Questions under way that this core asked.
@@ -267,10 +240,6 @@ pub enum Purpose {
     Copies(Awaited),
     /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.
     Status,
-    /// `SYNC`
-    PourOut,
-    /// `PSYNC`, and `SYNC` of who follows.
-    Follow,
     /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.
     Shutdown {
         force: bool,
@@ -296,59 +265,44 @@ pub enum Purpose {
     /// `CLIENT TRACKING`, which comes again with whom it names.
     Seek,
     Sentinel(SentinelQuery),
-    /// A command on eventual databases, of which several cores do their part.
-    Shares(Shares),
-    /// What another node asks of them.
-    Eventual(EventualAnswer),
+    /// `SYNC`, `PSYNC`
+    Sync,
+    Eventual(eventual::Join),
     /// `CONFIG SET` of which databases are eventual, with all settings that go with it.
     Declare(Vec<(String, String)>),
 }
 
-/// How the answers of several cores become one reply.
-#[derive(Debug, Clone)]
-pub enum Shares {
-    Combined(Combine),
-    /// Of `MGET`: the core that has each key, in their order.
-    ByKey(Vec<usize>),
-}
-
-/// One from each core.
-type Parts = Vec<Vec<u8>>;
-
-/// Takes the answers of all cores for another node.
-#[derive(Debug, Clone)]
-pub struct EventualAnswer(Rc<RefCell<Option<oneshot::Sender<Parts>>>>);
-
-impl EventualAnswer {
-    pub fn new(answer: oneshot::Sender<Parts>) -> EventualAnswer {
-        EventualAnswer(Rc::new(RefCell::new(Some(answer))))
-    }
-
-    pub fn give(&self, answers: Vec<Answer>) {
-        let parts = answers.into_iter().filter_map(|answer| match answer {
-            Answer::Bytes(bytes) => Some(bytes),
-            _ => None,
-        });
-        if let Some(answer) = self.0.take() {
-            // Who asked may have given up.
-            let _ = answer.send(parts.collect());
-        }
-    }
-}
-
 impl Gathers {
-    /// Notes a question to `cores` cores and gives it a number.
-    pub fn begin(&mut self, client: u64, seq: u32, purpose: Purpose, cores: usize) -> u64 {
+    /// Sends each core its question. The reply goes to this client and place. Returns the number of the gather.
+    pub fn scatter(
+        &mut self,
+        mail: &mut Mailbox,
+        (client, seq): (u64, u32),
+        purpose: Purpose,
+        questions: impl IntoIterator<Item = (usize, Question)>,
+    ) -> u64 {
         self.next += 1;
+        let mut missing = 0;
+        for (core, question) in questions {
+            missing += 1;
+            mail.send(core, Message::Question(self.next, question.into()));
+        }
         let gather = Gather {
             client,
             seq,
             purpose,
             answers: Vec::new(),
-            missing: cores,
+            missing,
         };
         self.under_way.insert(self.next, gather);
         self.next
+    }
+
+    /// Adds an answer of this core that was not asked for.
+    pub fn add_own(&mut self, number: u64, answer: Answer) {
+        if let Some(gather) = self.under_way.get_mut(&number) {
+            gather.answers.push(answer);
+        }
     }
 
     /// Forgets the questions that `is_meant` selects, and gives them back.
@@ -367,4 +321,12 @@ impl Gathers {
         }
         self.under_way.remove(&number)
     }
+}
+
+/// The same question for each of `cores`.
+pub fn each(
+    cores: impl IntoIterator<Item = usize>,
+    question: Question,
+) -> impl Iterator<Item = (usize, Question)> {
+    cores.into_iter().map(move |core| (core, question.clone()))
 }

@@ -1,4 +1,4 @@
-//! What cores know of each other's clients, and where they tell what changes: all that they share.
+//! State that the cores of a node share, outside their messages.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -6,16 +6,15 @@ use std::sync::atomic::AtomicU64;
 use crate::changes::FeedWriter;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
-use crate::pubsub::{Progress, SubscriberFilter};
+use crate::pubsub;
 use crate::tracking::Trackers;
 
-/// On which cores somebody listens, or tracks; and whether a replica of Redis follows.
+/// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.
 #[derive(Clone)]
 pub struct Shared {
-    pub listeners: SubscriberFilter,
-    pub progress: Progress,
+    pub pubsub: pubsub::Shared,
     pub trackers: Trackers,
-    pub followed: HasReplicas,
+    pub has_replicas: HasReplicas,
     /// The change feed, if there is one.
     pub changes: Option<FeedWriter>,
     pub memory: MemoryUsage,
@@ -24,13 +23,12 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Nobody does.
+    /// The state of a node without clients.
     pub fn new(cores: usize) -> Shared {
         Shared {
-            listeners: SubscriberFilter::new(cores),
-            progress: Progress::default(),
+            pubsub: pubsub::Shared::new(cores),
             trackers: Trackers::new(cores),
-            followed: HasReplicas::default(),
+            has_replicas: HasReplicas::default(),
             changes: None,
             slow_ids: Arc::default(),
             memory: MemoryUsage::new(cores),

@@ -72,6 +72,7 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
     };
     engine
         .out
+        .mail
         .to_self
         .push_back(Message::Deliver(Arc::new(delivery)));
 }

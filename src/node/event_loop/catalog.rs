@@ -1,12 +1,24 @@
-//! The catalog on each core: taken over from the core's shard as soon as that has another.
+//! Applies changes of the catalog to a core and its connections, as soon as the core's shard has them.
+//!
+//! - A connection is closed if its user is deleted, or loses access to one of its subscriptions or tracked prefixes.
+//! - A blocked command ends with an error if its user may no longer run it.
 
 use std::sync::Arc;
 
+use crate::acl::User;
 use crate::catalog::Catalog;
-use crate::command::{CATALOG, mutation};
+use crate::client::{Client, Clients};
+use crate::command::{CATALOG, mutation, users};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::nobodys;
+use crate::resp::{Error, encode_error};
+use crate::session::Role;
+use crate::shard::{Ending, WaiterId};
+
+/// What is said of a wrong password.
+const WRONG_PASSWORD: Error =
+    Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
 
 impl Engine {
     /// Takes over what the log has made of the catalog. Once a turn.
@@ -29,12 +41,12 @@ impl Engine {
     pub(super) fn take_catalog(&mut self, catalog: Arc<Catalog>) {
         self.config.follow(catalog.settings());
         self.barrier.follow(&catalog);
-        self.publishing.forget();
+        self.out.pubsub.forget_scripts();
         if let Some(raft) = &self.raft {
             raft.follow_catalog(&catalog);
         }
         self.catalog = catalog;
-        self.follow_eventual();
+        self.eventual.follow(&self.catalog, self.shard.as_ref());
         if let Some(shard) = &mut self.shard {
             shard.record_accesses();
         }
@@ -78,5 +90,108 @@ impl Engine {
         self.writes.push(nobodys(self.core), true, |commands| {
             mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
         });
+    }
+
+    /// Has connections follow a change of users. Once a turn.
+    #[inline]
+    pub(super) fn follow_users(&mut self, clients: &mut impl Clients) {
+        if !Arc::ptr_eq(users(&self.catalog), &self.users) {
+            self.take_users(clients);
+        }
+        if !self.left.revised.is_empty() {
+            self.look_at_waits(clients);
+        }
+    }
+
+    #[cold]
+    fn take_users(&mut self, clients: &mut impl Clients) {
+        self.users = users(&self.catalog).clone();
+        clients.take_default_user(self.users.default_user());
+        let mut changed = Vec::new();
+        clients.each(&mut |view| {
+            if let Some(user) = view.session.login.user() {
+                let now = self.users.get(user.name());
+                if !now.is_some_and(|now| Arc::ptr_eq(now, user)) {
+                    changed.push(view.id);
+                }
+            }
+        });
+        for id in changed {
+            let Some(client) = clients.client(id) else {
+                continue;
+            };
+            match self.present_user(id, client) {
+                Some(user) => {
+                    client.session.login.follow(user);
+                    self.left.revised.push(id);
+                }
+                None => self.put_out(id, clients),
+            }
+        }
+    }
+
+    /// The user of a connection as it is now, unless the connection has to go.
+    fn present_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
+        let before = client.session.login.user()?;
+        let now = self.users.get(before.name());
+        let now = now.filter(|now| now.made_at() == before.made_at())?;
+        if client.session.login.came_by_older_rules(now) && !now.is_open() {
+            return None;
+        }
+        let hears = client.session.role != Role::Listener || self.out.pubsub.is_permitted(id, now);
+        let stays = hears && self.out.tracking.is_permitted(id, now);
+        stays.then(|| now.clone())
+    }
+
+    fn put_out(&mut self, id: u64, clients: &mut impl Clients) {
+        clients.kill(id);
+        if let Some(wait) = clients.client(id).and_then(|one| one.blocking.leave()) {
+            self.end_wait_of(wait, Ending::Left, clients);
+        }
+    }
+
+    /// Has the shards look at the waits of connections whose users have changed. Where it is not known yet
+    /// whether a command has to wait, the next turn looks again.
+    #[cold]
+    fn look_at_waits(&mut self, clients: &mut impl Clients) {
+        for id in std::mem::take(&mut self.left.revised) {
+            let client = clients.client(id).filter(|one| one.blocking.is_under_way());
+            let Some(client) = client else {
+                continue;
+            };
+            let (wait, user) = (client.blocking.wait(), client.session.login.user().cloned());
+            match (wait, user) {
+                (Some(wait), Some(user)) => {
+                    let core = self.layout.core_of(wait.shard);
+                    match core == self.core {
+                        true => self.revise_wait(wait.waiter, &user, clients),
+                        false => self.out.send(core, Message::Revised(wait.waiter, user)),
+                    }
+                }
+                _ => self.left.revised.push(id),
+            }
+        }
+    }
+
+    /// The user of a waiter of this core's shard has changed.
+    pub(super) fn revise_wait(
+        &mut self,
+        waiter: WaiterId,
+        user: &User,
+        clients: &mut impl Clients,
+    ) {
+        self.with_waiters(clients, |shard, link| shard.revise_wait(waiter, user, link));
+    }
+
+    /// Sends the answers to wrong passwords that are due. Answers whether there were any.
+    pub(super) fn answer_guesses(&mut self, clients: &mut impl Clients) -> bool {
+        let mut any = false;
+        while let Some((id, seq)) = self.auth_throttle.pop_due() {
+            any = true;
+            if let Some(client) = clients.client(id) {
+                client.complete(seq, false, &mut |out| encode_error(&WRONG_PASSWORD, out));
+            }
+        }
+        any
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crossbeam::channel::unbounded;
 
 use crate::checkpoint::{Origin, Store};
-use crate::client::{Client, ClientView, Clients, Wait};
+use crate::client::{Client, ClientView, Clients, Flow, Wait};
 use crate::command::{by_name, mutation};
 use crate::config::{Config, Name};
 use crate::error::Unavailable;
@@ -115,7 +115,7 @@ fn deliver(engine: &mut Engine, id: u64, (local, commands): (Local, Vec<u8>)) {
         replace: None,
     };
     let message = Message::Deliver(Arc::new(delivery));
-    engine.out.to_self.push_back(message);
+    engine.out.mail.to_self.push_back(message);
     take_turns(engine);
 }
 
@@ -150,7 +150,7 @@ fn a_refused_batch_gives_back_its_own_bytes() {
         (local(30, 30), Unavailable::NoLeader, 700),
     ] {
         let message = Message::Refused(refused, why);
-        engine.out.to_self.push_back(message);
+        engine.out.mail.to_self.push_back(message);
         engine.receive(&mut Empty);
         assert_eq!(engine.writes.under_way_bytes(), left);
     }
@@ -181,7 +181,7 @@ fn what_waited_for_a_checkpoint_makes_room() {
             replace: None,
         };
         let message = Message::Deliver(Arc::new(capture));
-        engine.out.to_self.push_back(message);
+        engine.out.mail.to_self.push_back(message);
         // More than may be captured early is overwritten: the last batch waits.
         deliver(&mut engine, 3, sets(0..8, b"new"));
         deliver(&mut engine, 4, sets(0..8, b"newer"));

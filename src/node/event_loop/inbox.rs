@@ -3,25 +3,25 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::client::Clients;
+use crate::client::{Clients, Commands, NOBODY};
 use crate::command::mutation;
 use crate::error::Unavailable;
 use crate::metrics::Stage;
 use crate::node::core::engine::Engine;
-use crate::node::core::message::{Message, Reads, Replies};
+use crate::node::core::message::{Message, Replies};
 use crate::node::core::outbox::Link;
-use crate::node::core::scatter_gather::Question;
+use crate::node::core::scatter_gather::{Purpose, Question, each};
 use crate::node::order::proxied::ELSEWHERE;
 use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::raft_core::Raft;
-use crate::resp::{Error, encode_error};
-use crate::shard::{Delivery, Ending, Local, Shard, ShardMessage};
+use crate::resp::{Error, encode, encode_error};
+use crate::shard::{Delivery, Ending, Host, Local, Shard, ShardMessage};
 
 impl Engine {
     /// Takes what came from other cores and from the log. Answers whether anything did.
     pub fn receive(&mut self, clients: &mut impl Clients) -> bool {
-        self.out.look_at_trackers();
+        self.out.refresh_observers();
         let mut any = self.forget_gone(clients);
         any |= self.end_waits(clients);
         any |= self.answer_guesses(clients);
@@ -31,17 +31,16 @@ impl Engine {
             self.run_reads(from, &reads, clients);
         }
         // Takes all that was queued before, and ends even if other cores keep sending.
-        for _ in 0..self.out.mesh.capacity() {
-            let Some((from, message)) = self.out.mesh.receive() else {
+        for _ in 0..self.out.mail.mesh.capacity() {
+            let Some((from, message)) = self.out.mail.mesh.receive() else {
                 break;
             };
             any = true;
             self.take(from, message, clients);
         }
-        any |= self.take_from_abroad();
-        any |= self.take_eventual_questions();
+        any |= self.receive_from_peers();
         any |= self.take_outgoing(clients);
-        while let Some(message) = self.out.to_self.pop_front() {
+        while let Some(message) = self.out.mail.to_self.pop_front() {
             any = true;
             self.take(self.core, message, clients);
         }
@@ -58,6 +57,66 @@ impl Engine {
             self.out.send(self.layout.raft_core, Message::Recovered);
         }
         any
+    }
+
+    /// Forgets connections that have closed. Returns whether there is more to do.
+    fn forget_gone(&mut self, clients: &mut impl Clients) -> bool {
+        for id in clients.take_gone() {
+            self.out.pubsub.forget(id);
+            self.out.tracking.end(id);
+            if self.out.monitors.own.contains(&id) {
+                self.out.end_monitor(id);
+            }
+        }
+        self.out.pubsub.clear_up() | self.out.tracking.clear_up()
+    }
+
+    /// Raft core: takes what other nodes have sent for pub/sub and eventual databases. Returns whether they had.
+    fn receive_from_peers(&mut self) -> bool {
+        let queries = self.out.pubsub.receive_from_peers(&mut self.out.mail);
+        let has_messages = queries.is_some();
+        for (query, answer) in queries.into_iter().flatten() {
+            let questions = each(0..self.layout.cores, Question::Audience(query));
+            let purpose = Purpose::AudienceForPeer(answer);
+            self.gathers
+                .scatter(&mut self.out.mail, (NOBODY, 0), purpose, questions);
+        }
+        let has_requests = self.eventual.has_peer_requests();
+        if has_requests {
+            self.eventual().serve_peers();
+        }
+        has_messages || has_requests
+    }
+
+    /// Runs other cores' commands on eventual databases. Returns whether there were any.
+    fn run_eventual_commands(&mut self, clients: &mut impl Clients) -> bool {
+        if !self.eventual.has_commands() {
+            return false;
+        }
+        self.free_ms = self.now_ms;
+        self.eventual().run_inbox(
+            |host| host.metrics.turn.is_over(),
+            |host, caller, reply| {
+                let mut link = Link {
+                    out: host.out,
+                    metrics: host.metrics,
+                    clients,
+                };
+                link.reply(caller.origin(), caller, &mut |out| {
+                    encode(reply, caller.protocol, out)
+                });
+            },
+        );
+        true
+    }
+
+    /// Writes to this core's subscribers, monitors and tracking clients. Returns whether there was anything.
+    fn write_messages(&mut self, clients: &mut impl Clients) -> bool {
+        let out = &mut self.out;
+        if let Some(lines) = out.monitors.take(self.core) {
+            out.show(&lines);
+        }
+        out.tracking.tell(clients) | out.pubsub.deliver(clients, &mut self.metrics.counters)
     }
 
     /// Gives a lagging shard a time budget of its own if requests have used up this iteration's. Once an iteration.
@@ -95,7 +154,7 @@ impl Engine {
         }
         // Deliveries that the shard has no time for are as well kept where they are counted.
         let is_behind = |engine: &Engine| {
-            engine.out.mesh.is_backed_up()
+            engine.out.mail.mesh.is_backed_up()
                 || engine.shard.as_ref().is_some_and(Shard::is_interrupted)
         };
         while !is_behind(self) {
@@ -115,7 +174,7 @@ impl Engine {
                     for shard in 0..self.layout.shards {
                         let core = self.layout.core_of(shard);
                         if core != self.core {
-                            self.out.mesh.send(core, Message::from(&outgoing));
+                            self.out.mail.mesh.send(core, Message::from(&outgoing));
                         }
                     }
                 }
@@ -136,7 +195,10 @@ impl Engine {
                 | Outgoing::Answer(local, _)
                     if local.origin != self.core =>
                 {
-                    self.out.mesh.send(local.origin, Message::from(&outgoing));
+                    self.out
+                        .mail
+                        .mesh
+                        .send(local.origin, Message::from(&outgoing));
                     continue;
                 }
                 Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Answer(..) => {}
@@ -147,7 +209,7 @@ impl Engine {
     }
 
     fn take(&mut self, from: usize, message: Message, clients: &mut impl Clients) {
-        self.out.look_at_trackers();
+        self.out.refresh_observers();
         match message {
             Message::Deliver(delivery) => self.deliver(delivery, clients),
             Message::Reads(reads) => self.run_reads(from, &reads, clients),
@@ -210,16 +272,18 @@ impl Engine {
                 self.with_waiters(clients, |shard, link| shard.end_wait(waiter, ending, link));
             }
             Message::Revised(waiter, user) => self.revise_wait(waiter, &user, clients),
-            Message::Propagated(part) => self.join_passed(*part),
-            // It is about to be written to: that is all that it takes.
-            Message::HasMore(client) => drop(clients.client(client)),
-            Message::EventualCommands(commands) => self.eventual.inbox.push_back(*commands),
-            Message::EventualChanged(changed) => self.send_eventual_changes(from, *changed),
-            Message::EventualNews(news) => self.eventual.hear(news),
-            Message::Published(published) => self.take_published(from, &published),
-            Message::Relay(published) => self.send_abroad(from, *published),
-            Message::Heard(heard) => self.take_heard(&heard, clients),
-            Message::Gap(gap) => self.out.pubsub.close_gap(&gap),
+            Message::Psync(message) => {
+                // To look the connection up has it flushed.
+                if let Some(id) = self.out.psync.receive(message, &mut self.out.mail) {
+                    clients.client(id);
+                }
+            }
+            Message::Eventual(message) => self.eventual.receive(from, message),
+            Message::PubSub(message) => {
+                self.out
+                    .pubsub
+                    .receive(from, message, clients, &mut self.out.mail)
+            }
             Message::Slow(id, entry) => {
                 let session = clients.client(id).map(|client| &client.session);
                 self.out.keep_slow(&mut self.metrics, *entry, session);
@@ -285,7 +349,7 @@ impl Engine {
     }
 
     /// Runs reads of core `from`. What the turn has no time for comes again with the next.
-    fn run_reads(&mut self, from: usize, reads: &Reads, clients: &mut impl Clients) {
+    fn run_reads(&mut self, from: usize, reads: &Commands, clients: &mut impl Clients) {
         self.free_ms = self.now_ms;
         let Some(shard) = &mut self.shard else {
             return;
@@ -293,7 +357,7 @@ impl Engine {
         let mut commands = &reads.commands[..];
         for (at, caller) in reads.callers.iter().enumerate() {
             if self.metrics.turn.is_over() {
-                let rest = Reads {
+                let rest = Commands {
                     callers: reads.callers[at..].to_vec(),
                     commands: commands.to_vec(),
                 };

@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt};
 
 use crate::checkpoint::tests::{copy_at_once, wait};
 use crate::checkpoint::{Origin, Store};
-use crate::client::{Client, ClientView, Clients, Wait};
+use crate::client::{Client, ClientView, Clients, NOBODY, Wait};
 use crate::command::{by_name, mutation};
 use crate::config::{Config, Name, Startup};
 use crate::error::Fatal;
@@ -21,7 +21,7 @@ use crate::layout::Layout;
 use crate::log::Position;
 use crate::metrics::Counters;
 use crate::node::order::entry::HEAD_BYTES;
-use crate::node::order::submission::{NOBODY, Submission};
+use crate::node::order::submission::Submission;
 use crate::node::raft_core::Raft;
 use crate::node::*;
 use crate::raft::{Applier, CheckpointMeta, Chunks};

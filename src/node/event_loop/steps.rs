@@ -37,7 +37,7 @@ impl Engine {
     pub(super) fn open_everywhere(&mut self) {
         self.startup.serve();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            self.out.mesh.send(core, Message::Open);
+            self.out.mail.mesh.send(core, Message::Open);
         }
     }
 
@@ -52,22 +52,39 @@ impl Engine {
                 false => self.open_when_settled(),
             }
         }
-        let is_cut_off = match self.stand.standing.authority {
-            Authority::Alone | Authority::Follower { .. } => false,
-            Authority::Leader { has_quorum } => !has_quorum,
-            Authority::Lost | Authority::Down => true,
-        };
+        let is_cut_off = !self.has_quorum();
         self.out.tracking.look_at_leader(is_cut_off, self.now_ms);
         // The change feed may have postponed a progress report.
         self.forget_delivered();
         self.tell_new_leader();
-        self.look_after_replicas();
-        self.tell_eventual_news();
+        self.out
+            .psync
+            .tick(&self.config, self.now_ms, &mut self.out.mail);
+        self.eventual.tick(&mut self.out.mail);
         self.left.removals.look();
         self.report_reads();
         self.fill_holes(COMPACTED_WHEN_IDLE);
         self.rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);
+    }
+
+    /// Raft core: publishes a change of leader, as Redis Sentinel does.
+    fn tell_new_leader(&mut self) {
+        let Some([before, now]) = self.raft.as_ref().and_then(|raft| raft.new_leader()) else {
+            return;
+        };
+        let name = crate::escape::field(self.config.sentinel_master_name());
+        let message = format!(
+            "{name} {} {} {} {}",
+            before.host, before.port, now.host, now.port
+        );
+        self.out.pubsub.tell(b"+switch-master", message.as_bytes());
+    }
+
+    /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether there was one.
+    pub(super) fn scan_slot(&mut self) -> bool {
+        self.gathers
+            .scan_slot(self.shard.as_ref(), self.now_ms, &mut self.out)
     }
 
     /// What was written to connections was handed to their sockets.
@@ -89,13 +106,15 @@ impl Engine {
     pub fn end_turn(&mut self) -> bool {
         self.publish_memory();
         self.hand_over();
-        self.hand_abroad();
-        self.pass_on();
+        self.out.pubsub.send_to_peers(&mut self.out.mail);
+        if let Some(shard) = &mut self.shard {
+            self.out.psync.collect(shard, &mut self.out.mail);
+        }
         self.look_for_room();
         let proposed = self.raft.as_ref().is_some_and(Raft::send_on);
         self.tell_stand();
         if self.eventual.is_on() {
-            self.send_eventual_commands();
+            self.eventual.flush(&mut self.out.mail);
         }
         self.out.flush();
         self.fill_holes(2);
@@ -108,7 +127,7 @@ impl Engine {
             return;
         };
         if let Some(index) = raft.condition.take_replay_end() {
-            self.out.pubsub.progress.end_replay(index);
+            self.out.pubsub.end_replay(index);
         }
         let news = raft.follow(&mut self.stand);
         let fresh_ms = self.stand.fresh_ms;
@@ -121,7 +140,7 @@ impl Engine {
         self.out.pubsub.set_peers(self.stand.has_peers());
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             let message = Message::Status(self.stand.clone());
-            self.out.mesh.send(core, message);
+            self.out.mail.mesh.send(core, message);
         }
     }
 
@@ -145,11 +164,11 @@ impl Engine {
 
     /// Whether there is work that no wake would announce.
     pub fn has_work(&self) -> bool {
-        self.out.mesh.has_mail()
-            || !self.out.to_self.is_empty()
+        self.out.mail.mesh.has_mail()
+            || !self.out.mail.to_self.is_empty()
             || !self.left.reads.is_empty()
-            || !self.eventual.inbox.is_empty()
-            || self.out.mesh.is_backed_up()
+            || self.eventual.has_commands()
+            || self.out.mail.mesh.is_backed_up()
             || !self.gathers.worked.is_empty()
             || self.out.has_messages()
             || self.raft.as_ref().is_some_and(Raft::has_work)
@@ -168,7 +187,7 @@ impl Engine {
             .into_iter()
             .chain(pause)
             .chain(freeing)
-            .chain(self.eventual_ms_left().map(Duration::from_millis))
+            .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.waits_for())
             .min();
         sooner.map_or(longest, |sooner| sooner.min(longest))

@@ -1,5 +1,6 @@
 //! What a core hands the sequencer.
 
+use crate::client::NOBODY;
 use crate::resp::Protocol;
 use crate::shard::{Caller, Local};
 
@@ -22,9 +23,6 @@ impl Submission {
         self.commands.len() + self.local.reads.len()
     }
 }
-
-/// Stands for no connection: what the node itself wrote (expiry) is answered to nobody.
-pub const NOBODY: u64 = u64::MAX;
 
 /// A write of the node itself, on `core`.
 pub fn nobodys(core: usize) -> Caller {

@@ -2,7 +2,10 @@
 //! behind it, which holds all that was acknowledged before.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
+use crate::checkpoint::Store;
+use crate::psync::Checkpoints;
 use crate::rt;
 
 use super::Raft;
@@ -130,19 +133,6 @@ impl Raft {
         });
     }
 
-    /// Takes a checkpoint that begins from now on, one for all who ask before it does.
-    pub fn save_shared(&self, told: impl FnOnce(Result<(), String>) + 'static) {
-        let sharing = &self.state_machine.saves.sharing;
-        sharing.borrow_mut().push(Box::new(told));
-        if sharing.borrow().len() > 1 {
-            return;
-        }
-        let begin = |saves: &Saves| saves.sharing.take();
-        self.take_next(Save::Behind, begin, |sharing, result| {
-            sharing.into_iter().for_each(|told| told(result.clone()));
-        });
-    }
-
     /// Takes a checkpoint once the one under way has ended. `begin` is called right before, and `end` behind it
     /// with what that has answered.
     fn take_next<T>(
@@ -163,6 +153,29 @@ impl Raft {
                 saves.ended();
             }
             end(begun, result.map(drop).map_err(|error| error.to_string()));
+        });
+    }
+}
+
+impl Checkpoints for Raft {
+    fn is_witness(&self) -> bool {
+        self.group.is_witness()
+    }
+
+    fn store(&self) -> Arc<Store> {
+        self.state_machine.store.clone()
+    }
+
+    /// Takes a checkpoint that begins from now on, one for all who ask before it does.
+    fn save(&self, told: impl FnOnce(Result<(), String>) + 'static) {
+        let sharing = &self.state_machine.saves.sharing;
+        sharing.borrow_mut().push(Box::new(told));
+        if sharing.borrow().len() > 1 {
+            return;
+        }
+        let begin = |saves: &Saves| saves.sharing.take();
+        self.take_next(Save::Behind, begin, |sharing, result| {
+            sharing.into_iter().for_each(|told| told(result.clone()));
         });
     }
 }

@@ -15,7 +15,7 @@ use crate::checkpoint::Store;
 use crate::config::{Config, LogBackend};
 use crate::discovery::Finder;
 use crate::error::Fatal;
-use crate::eventual::sync::Exchange;
+use crate::eventual::Exchange;
 use crate::layout::Layout;
 use crate::limits::WITNESS_SEGMENT_BYTES;
 use crate::log::meta::Meta;

@@ -43,7 +43,7 @@ pub struct StateMachine {
     pub incoming: Incoming,
     pub saves: Saves,
     /// Servers of Redis that follow this node.
-    pub replicas: Replicas,
+    pub replicas: Rc<Replicas>,
     /// A checkpoint is being made, from its beginning to its end.
     writing: Cell<bool>,
     pub shards: usize,
@@ -104,7 +104,7 @@ impl StateMachine {
             capturing: RefCell::new(None),
             incoming: Incoming::default(),
             saves: Saves::default(),
-            replicas: Replicas::new(shards),
+            replicas: Replicas::new(shards).into(),
             writing: Cell::new(false),
             shards,
             seed,

@@ -1,4 +1,4 @@
-//! `ACL ..`, `AUTH`: who connections are, and who there is. What users may do: `permit.rs`.
+//! `ACL ..`, `AUTH`: who connections are, and who there is. What users may do: `admit.rs`.
 //!
 //! A change of users is a write like any other. Its rules are looked at here first, with the users as this node
 //! knows them, so that the log holds none that is wrong, and no password in clear text.
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::acl::{DEFAULT, Password, is_name, merged, without_clear_text};
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::command::{
     DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, mutation, reading, redacted, user_show,
     users_of_file,
@@ -18,9 +18,8 @@ use crate::node::core::outbox::Refused;
 use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Reply, Span, parse_int};
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
-use super::permit::{LOADING, context_of};
+use super::admit::{NO_USERS_YET, context_of};
+use super::functions::Functions;
 
 pub(super) const FUNCTIONS: Functions = &[
     ("auth", auth),
@@ -89,95 +88,99 @@ fn auth(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         3 => (args.get(1), args.get(2)),
         _ => return answer(client, Err(Error::SYNTAX)),
     };
-    match engine.log_in(client, request, name, password) {
+    match log_in(engine, client, request, name, password) {
         Ok(()) => answer(client, Ok(Reply::Ok)),
         Err(flow) => flow,
     }
 }
 
-impl Engine {
-    /// Has a connection be the user of this name. Where the password is wrong it is answered later, and
-    /// nothing else of it is answered before; the error says how it goes on.
-    pub(super) fn log_in(
-        &mut self,
-        client: &mut Client,
-        request: Request<'_>,
-        name: &[u8],
-        password: &[u8],
-    ) -> Result<(), Flow> {
-        // One try after the other.
-        if client.has_remote() {
-            return Err(Flow::Wait);
-        }
-        if !self.knows_users() {
-            let flow = self.await_users(client);
-            return Err(flow.unwrap_or_else(|| answer(client, Err(LOADING))));
-        }
-        // For any name, so that the time it takes does not tell which ones there are.
-        let password = Password::of(password);
-        let user = self.users.get(name);
-        if let Some(user) = user.filter(|user| user.takes(&password)) {
-            client.session.login.enter(user.clone(), self.now_ms);
-            return Ok(());
-        }
-        let refused = Refused {
-            reason: "auth",
-            context: context_of(client),
-            object: request.args.get(0),
-            user: name,
-            client: client.line(),
-        };
-        self.out.note_refusal(&mut self.metrics, refused);
-        self.metrics.error_replied("WRONGPASS");
-        let seq = client.await_remote();
-        self.auth_throttle
-            .hold(request.id, seq, &client.session.address);
-        Err(Flow::Continue)
+/// Has a connection be the user of this name. Where the password is wrong it is answered later, and
+/// nothing else of it is answered before; the error says how it goes on.
+pub(super) fn log_in(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+    name: &[u8],
+    password: &[u8],
+) -> Result<(), Flow> {
+    // One try after the other.
+    if client.has_remote() {
+        return Err(Flow::Wait);
     }
+    if !engine.knows_users() {
+        let flow = engine.await_users(client);
+        return Err(flow.unwrap_or_else(|| answer(client, Err(NO_USERS_YET))));
+    }
+    // For any name, so that the time it takes does not tell which ones there are.
+    let password = Password::of(password);
+    let user = engine.users.get(name);
+    if let Some(user) = user.filter(|user| user.takes(&password)) {
+        client.session.login.enter(user.clone(), engine.now_ms);
+        return Ok(());
+    }
+    let refused = Refused {
+        reason: "auth",
+        context: context_of(client),
+        object: request.args.get(0),
+        user: name,
+        client: client.line(),
+    };
+    engine.out.note_refusal(&mut engine.metrics, refused);
+    engine.metrics.error_replied("WRONGPASS");
+    let seq = client.await_remote();
+    engine
+        .auth_throttle
+        .hold(request.id, seq, &client.session.address);
+    Err(Flow::Continue)
+}
 
-    /// Writes a change of users.
-    fn change_users(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        command: u16,
-        arguments: &[impl AsRef<[u8]>],
-    ) -> Flow {
-        let (mut buffer, mut spans) = (Vec::new(), vec![Span { start: 0, end: 0 }]);
-        for argument in arguments {
-            let start = buffer.len() as u32;
-            buffer.extend_from_slice(argument.as_ref());
-            let end = buffer.len() as u32;
-            spans.push(Span { start, end });
-        }
-        let (args, durability) = (Args::new(&buffer, &spans), client.session.durability);
-        self.push_write(client, id, command, mutation::MANY, args, durability);
-        Flow::Continue
+/// Writes a change of users.
+fn change_users(
+    engine: &mut Engine,
+    client: &mut Client,
+    id: u64,
+    command: u16,
+    arguments: &[impl AsRef<[u8]>],
+) -> Flow {
+    let (mut buffer, mut spans) = (Vec::new(), vec![Span { start: 0, end: 0 }]);
+    for argument in arguments {
+        let start = buffer.len() as u32;
+        buffer.extend_from_slice(argument.as_ref());
+        let end = buffer.len() as u32;
+        spans.push(Span { start, end });
     }
+    let (args, durability) = (Args::new(&buffer, &spans), client.session.durability);
+    engine.push_write(client, id, command, mutation::MANY, args, durability);
+    Flow::Continue
+}
 
-    /// Whether a change of users of this connection has to wait: what it changed before is to be known here.
-    pub(super) fn is_busy(&self, client: &Client) -> bool {
-        !self.has_room() || client.has_ordered() || client.has_remote()
-    }
+/// Whether a change of users of this connection has to wait: what it changed before is to be known here.
+pub(super) fn is_busy(engine: &Engine, client: &Client) -> bool {
+    !engine.has_room() || client.has_ordered() || client.has_remote()
+}
 
-    /// `CONFIG SET requirepass`: the default user's only password; where it is empty, none is needed.
-    pub(super) fn set_password(&mut self, client: &mut Client, id: u64, password: &str) -> Flow {
-        let rules = match password {
-            "" => vec!["nopass".to_string()],
-            text => vec![
-                "resetpass".into(),
-                format!("#{}", Password::of(text.as_bytes())),
-            ],
-        };
-        let mut arguments = vec!["0".to_string(), "default".into()];
-        arguments.extend(rules);
-        self.change_users(client, id, SET_USER, &arguments)
-    }
+/// `CONFIG SET requirepass`: the default user's only password; where it is empty, none is needed.
+pub(super) fn set_password(
+    engine: &mut Engine,
+    client: &mut Client,
+    id: u64,
+    password: &str,
+) -> Flow {
+    let rules = match password {
+        "" => vec!["nopass".to_string()],
+        text => vec![
+            "resetpass".into(),
+            format!("#{}", Password::of(text.as_bytes())),
+        ],
+    };
+    let mut arguments = vec!["0".to_string(), "default".into()];
+    arguments.extend(rules);
+    change_users(engine, client, id, SET_USER, &arguments)
 }
 
 /// `ACL SETUSER name [rule ..]`
 fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if engine.is_busy(client) {
+    if is_busy(engine, client) {
         return Flow::Wait;
     }
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
@@ -210,12 +213,12 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
             .iter()
             .map(|rule| without_clear_text(rule).into_owned()),
     );
-    engine.change_users(client, request.id, SET_USER, &arguments)
+    change_users(engine, client, request.id, SET_USER, &arguments)
 }
 
 /// `ACL DELUSER name ..`
 fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if engine.is_busy(client) {
+    if is_busy(engine, client) {
         return Flow::Wait;
     }
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
@@ -223,7 +226,7 @@ fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         let text = "ERR The 'default' user cannot be removed";
         return answer(client, Err(Error::fixed(text)));
     }
-    engine.change_users(client, request.id, DELETE_USERS, &names)
+    change_users(engine, client, request.id, DELETE_USERS, &names)
 }
 
 const NO_FILE: Error = Error::fixed(
@@ -234,7 +237,7 @@ const NO_FILE: Error = Error::fixed(
 
 /// `ACL LOAD`: the users of this node's file become those of the whole cluster.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if engine.is_busy(client) {
+    if is_busy(engine, client) {
         return Flow::Wait;
     }
     if engine.config.acl_file().is_none() {
@@ -256,12 +259,12 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         .iter()
         .flat_map(|user| [user.name().to_vec(), user.rules()]);
     let arguments: Vec<Vec<u8>> = arguments.collect();
-    engine.change_users(client, request.id, REPLACE_USERS, &arguments)
+    change_users(engine, client, request.id, REPLACE_USERS, &arguments)
 }
 
 /// `ACL SAVE`
 fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
-    if engine.is_busy(client) {
+    if is_busy(engine, client) {
         return Flow::Wait;
     }
     let Some(file) = engine.config.acl_file() else {

@@ -1,19 +1,20 @@
-//! Commands about the node as a whole, and how one core asks the others for them.
+//! Commands about the node as a whole.
 
 use crate::catalog::{Change, version_of_setting};
-use crate::client::Client;
+use crate::client::{Client, Flow, NOBODY, Request, answer};
 use crate::command::user_show::config_line;
 use crate::command::{CATALOG, command, configure, mutation};
+use crate::eventual;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question};
-use crate::node::order::submission::NOBODY;
+use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question, each};
 use crate::node::raft_core::Save;
-use crate::resp::{Args, Error, Reply, Span};
+use crate::resp::{Args, Error, Reply, Span, encode_error};
+use crate::shard::Caller;
 use crate::tls;
 
 use super::debug::debug;
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
+use super::functions::Functions;
+use super::{acl, save, waiting};
 
 pub(super) const FUNCTIONS: Functions = &[
     ("command", describe),
@@ -43,7 +44,7 @@ pub(super) const FUNCTIONS: Functions = &[
         let question = Question::Checkpoint(Save::Awaited);
         engine.ask_raft(client, request.id, question, Purpose::Done)
     }),
-    ("bgsave", Engine::save_in_background),
+    ("bgsave", save::save_in_background),
     ("bgrewriteaof", |engine, client, request| {
         let question = Question::Checkpoint(Save::Rewrite);
         engine.ask_raft(client, request.id, question, Purpose::Status)
@@ -51,9 +52,9 @@ pub(super) const FUNCTIONS: Functions = &[
     ("lastsave", |engine, client, request| {
         engine.ask(client, request.id, Question::Report, Purpose::LastSave)
     }),
-    ("wait", Engine::wait),
-    ("waitaof", Engine::waitaof),
-    ("shutdown", Engine::shut_down),
+    ("wait", waiting::wait),
+    ("waitaof", waiting::waitaof),
+    ("shutdown", save::shut_down),
     ("lolwut", |_, client, _| {
         let version = crate::config::VERSION;
         let text = format!("quorate {version}: an acknowledged write is on a quorum's disks\n");
@@ -128,12 +129,15 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     if changes.for_all.is_empty() && changes.password.is_none() {
         return engine.ask(client, request.id, question, Purpose::Done);
     }
-    if engine.is_busy(client) {
+    if acl::is_busy(engine, client) {
         return Flow::Wait;
     }
     // What belongs to this node is done by the time that the log has the rest.
     if is_for_some {
-        engine.ask_for_nobody(question);
+        let questions = each(0..engine.layout.cores, question);
+        engine
+            .gathers
+            .scatter(&mut engine.out.mail, (NOBODY, 0), Purpose::Done, questions);
     }
     if changes
         .for_all
@@ -148,7 +152,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         );
     }
     match &changes.password {
-        Some(password) => engine.set_password(client, request.id, password),
+        Some(password) => acl::set_password(engine, client, request.id, password),
         None => set_for_all(engine, client, request.id, &changes.for_all),
     }
 }
@@ -169,51 +173,33 @@ fn set_for_all(
     Flow::Continue
 }
 
-impl Engine {
-    /// Asks every core; the answer goes to the client in its place.
-    pub(super) fn ask(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        question: Question,
-        purpose: Purpose,
-    ) -> Flow {
-        let seq = client.await_remote();
-        let number = self.gathers.begin(id, seq, purpose, self.layout.cores);
-        (0..self.layout.cores).for_each(|core| self.out.ask(core, number, question.clone()));
-        Flow::Continue
-    }
-
-    /// Has every core do something that nobody is told of.
-    fn ask_for_nobody(&mut self, question: Question) {
-        let cores = self.layout.cores;
-        let number = self.gathers.begin(NOBODY, 0, Purpose::Done, cores);
-        (0..cores).for_each(|core| self.out.ask(core, number, question.clone()));
-    }
-
-    /// Asks the Raft core alone.
-    pub(super) fn ask_raft(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        question: Question,
-        purpose: Purpose,
-    ) -> Flow {
-        self.ask_core(client, id, self.layout.raft_core, question, purpose)
-    }
-
-    /// Asks one core.
-    pub(super) fn ask_core(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        core: usize,
-        question: Question,
-        purpose: Purpose,
-    ) -> Flow {
-        let seq = client.await_remote();
-        let number = self.gathers.begin(id, seq, purpose, 1);
-        self.out.ask(core, number, question);
-        Flow::Continue
-    }
+/// `CONFIG SET eventual-databases`, once every core has reported its keys. The change goes through the log.
+pub(super) fn declare(
+    engine: &mut Engine,
+    gather: &Gather,
+    settings: &[(String, String)],
+    client: &mut Client,
+) {
+    let reports = gather.answers.iter().filter_map(|answer| match answer {
+        Answer::Report(report) => Some(&report.keyspace),
+        _ => None,
+    });
+    let used = reports.flatten().filter(|one| one.keys > 0);
+    let change = match eventual::declare(&engine.catalog, settings, used.map(|one| one.database)) {
+        Ok(change) => change.to_bytes(),
+        Err(error) => {
+            return client.complete(gather.seq, false, &mut |out| encode_error(&error, out));
+        }
+    };
+    let caller = Caller {
+        client: gather.client,
+        seq: gather.seq,
+        core: Caller::core(engine.core, false),
+        read: false,
+        ordered: false,
+        protocol: client.session.protocol,
+    };
+    engine.writes.push(caller, true, |commands| {
+        mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
+    });
 }

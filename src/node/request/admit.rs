@@ -4,7 +4,7 @@
 //! the command inside a WITH. Where nothing is to be looked at it costs four comparisons.
 //!
 //! - A connection with too many open replies waits.
-//! - What the user of a connection may not do is refused (`permit.rs`).
+//! - What the user of a connection may not do is refused.
 //! - A request that a pause holds back stays in its connection's input, within the bounds of that,
 //!   and comes again when the pause ends. A transaction that has begun comes to its end.
 //! - Where memory is full, what needs room is refused, or waits while memory is being freed.
@@ -12,21 +12,36 @@
 //! - A follower that does not forward names the leader; so does a witness, for all that needs data.
 
 use crate::catalog::{Phase, version};
-use crate::client::Client;
-use crate::command::{FOLLOW, Flags, Group, Keys, READ_ONLY, Route, Spec, may_write, mutation};
+use crate::client::{Client, Flow};
+use crate::clock;
+use crate::command::{
+    FOLLOW, Flags, Group, Keys, READ_ONLY, REFUSED, Route, Spec, may_write, mutation, permits,
+    queued_command,
+};
 use crate::error::Unavailable;
-use crate::limits::ARGS_MAX_VERSION_1;
+use crate::limits::{ARGS_MAX_VERSION_1, BATCH_PATIENCE_MS};
 use crate::node::core::engine::Engine;
+use crate::node::core::outbox::Refused;
+use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error};
+use crate::session::Transaction;
 use crate::slot::slot_of;
 
-use super::dispatch::{Flow, is_eventual};
+use super::dispatch::is_eventual;
 
 /// After how many ms a further connection that speaks HTTP is worth a line, as Redis.
 const HTTP_TOLD_AGAIN_MS: u64 = 60_000;
 
 const LOADING: Error =
     Error::fixed("LOADING the data of the server that is followed is on its way");
+
+const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
+
+/// Said while nobody has told this node who the cluster's users are.
+pub(super) const NO_USERS_YET: Error = Error::fixed(
+    "LOADING this node is not part of its cluster yet, and does not know its users. Its messages say \
+     why. To change its settings, start it again with others",
+);
 
 impl Engine {
     /// The command that `found` names, if it may be taken here and now; else what its connection does.
@@ -229,4 +244,105 @@ impl Engine {
         }
         Flow::Close
     }
+
+    /// Why a request may not be carried out for its connection, which may not do everything, or has asked for
+    /// nothing before.
+    pub(super) fn denial(
+        &mut self,
+        client: &mut Client,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> Option<Error> {
+        if client.session.login.user().is_none() {
+            if !self.knows_users() {
+                return (!is_harmless(spec)).then_some(NO_USERS_YET);
+            }
+            let default = self.users.default_user();
+            client.session.login.begin(default, self.now_ms);
+        }
+        let login = &client.session.login;
+        let user = login.user().filter(|_| !login.is_free())?;
+        if login.is_stranger(user) {
+            return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
+        }
+        let denied = permits(user, spec, args).err()?;
+        let user = user.clone();
+        client.session.last_command = spec.name;
+        let refused = Refused {
+            reason: denied.reason.name(),
+            context: context_of(client),
+            object: denied.object(spec, args),
+            user: user.name(),
+            client: client.line(),
+        };
+        self.out.note_refusal(&mut self.metrics, refused);
+        Some(denied.error(&user, spec))
+    }
+
+    /// Of a request whose user nobody knows yet: it waits while the node may still hear from its cluster, as a
+    /// write waits for a leader. None where it has waited long enough.
+    pub(super) fn await_users(&self, client: &mut Client) -> Option<Flow> {
+        let waited_ms = clock::steady_ms().saturating_sub(self.startup.served_ms);
+        client.is_postponed = !self.knows_users() && waited_ms < BATCH_PATIENCE_MS;
+        client.is_postponed.then_some(Flow::Wait)
+    }
+
+    /// Whether the catalog says who the users are, or this node alone does.
+    pub(super) fn knows_users(&self) -> bool {
+        self.stand.standing.authority == Authority::Alone || self.catalog.has_begun()
+    }
+
+    /// Whether a connection would have to give a password before it is served.
+    pub fn is_stranger(&self, client: &Client) -> bool {
+        let login = &client.session.login;
+        let user = login.user().unwrap_or(self.users.default_user());
+        !login.is_free() && login.is_stranger(user)
+    }
+
+    /// Looks at queued commands once more now that `EXEC` has come: each that is not allowed any more answers
+    /// with an error, in its place.
+    #[cold]
+    pub(super) fn look_at_queued(&mut self, client: &Client, transaction: &mut Transaction) {
+        let Some(user) = client.session.login.user().cloned() else {
+            return;
+        };
+        let mut spans = Vec::new();
+        for queued in &mut transaction.queued {
+            let Some((spec, db, args)) = queued_command(queued, &mut spans) else {
+                continue;
+            };
+            if let Err(denied) = permits(&user, spec, args) {
+                let refused = Refused {
+                    reason: denied.reason.name(),
+                    context: "multi",
+                    object: denied.object(spec, args),
+                    user: user.name(),
+                    client: client.line(),
+                };
+                self.out.note_refusal(&mut self.metrics, refused);
+                let error = denied.error_in_exec();
+                queued.clear();
+                let text = [error.0.as_bytes()];
+                mutation::write_slices(queued, REFUSED, mutation::MANY, db, &text);
+            }
+        }
+    }
+}
+
+/// Where a request was refused, as `ACL LOG` calls it.
+pub(super) fn context_of(client: &Client) -> &'static str {
+    match client.session.transaction {
+        Some(_) => "multi",
+        None => "toplevel",
+    }
+}
+
+/// What anybody may ask of a node that is not part of its cluster yet: how it is, and nothing that changes
+/// anything, or that tells of keys once there are some.
+fn is_harmless(spec: &Spec) -> bool {
+    let is_guarded = spec.flags.has(Flags::ADMIN)
+        || spec.flags.has(Flags::PUBSUB)
+        || spec.name == "client|tracking";
+    spec.name == "ping"
+        || (spec.route == Route::Session && spec.flags.has(Flags::STALE) && !is_guarded)
 }

@@ -1,22 +1,25 @@
-//! Commands that may wait for a key. They run as any other; while one is not answered, its connection takes
-//! nothing else. How the waiting goes on: `shard/waiting`.
+//! Blocking commands, from the request to the timeout or wake-up. The shard keeps the waiters (`shard/waiting`).
 //!
-//! Where a connection asks for the same as the last time, and had to wait then, it asks as a read whether it
-//! has to wait again. So the log does not hear of workers that look for work every second.
+//! They run like any other command; until one is answered, its connection takes nothing else. If a connection repeats
+//! a command that had to wait, it first checks by a read whether it has to wait again, so idle workers that poll
+//! every second write nothing to the log.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
-use crate::client::{Client, Clients, Wait};
+use crate::client::{Client, Clients, Flow, Wait};
+use crate::clock;
 use crate::command::{Route, Spec, mutation};
 use crate::config::Durability;
+use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::core::outbox::Link;
 use crate::node::raft_status::Authority;
-use crate::resp::Args;
-use crate::shard::Ending;
+use crate::resp::{Args, Error};
+use crate::shard::{Call, Ending, Shard, WaiterId};
 
-use super::dispatch::{Flow, Target};
+use super::dispatch::Target;
 
 impl Engine {
     /// A command that may wait.
@@ -64,13 +67,90 @@ impl Engine {
             let message = Message::EndWait(wait.waiter, ending);
             return self.out.send(core, message);
         }
+        self.with_waiters(clients, |shard, link| {
+            shard.end_wait(wait.waiter, ending, link)
+        });
+    }
+
+    /// Ends the waits of clients that are leaving, and those whose time is over. Answers whether there were
+    /// any.
+    pub(in crate::node) fn end_waits(&mut self, clients: &mut impl Clients) -> bool {
+        let left = clients.take_left();
+        for wait in &left {
+            self.end_wait_of(*wait, Ending::Left, clients);
+        }
+        let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
+        let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::steady_ms());
+        if is_due {
+            self.with_waiters(clients, |shard, link| shard.end_waits_due(link));
+        }
+        is_due || !left.is_empty()
+    }
+
+    /// How long the core may sleep for those that wait here.
+    pub(in crate::node) fn waits_for(&self) -> Option<Duration> {
+        let due_ms = self.shard.as_ref()?.next_wait_due_ms()?;
+        let left_ms = due_ms.saturating_sub(clock::steady_ms());
+        Some(Duration::from_millis(left_ms))
+    }
+
+    /// Proposes the commands of waiters that were called. Answers whether there were any.
+    pub(in crate::node) fn propose_calls(&mut self, clients: &mut impl Clients) -> bool {
+        let mut any = false;
+        let is_paused = self.is_paused();
+        while self.has_room()
+            && let Some(shard) = &mut self.shard
+            && let Some(call) = shard.next_call(is_paused)
+        {
+            any = true;
+            self.propose_call(&call, clients);
+        }
+        any
+    }
+
+    fn propose_call(&mut self, call: &Call, clients: &mut impl Clients) {
+        let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
+        let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
+        if caller.read {
+            return self.writes.push_read(caller, false, write);
+        }
+        let level = call.level.unwrap_or(self.levels.durability);
+        match self.batch_for(level) {
+            Some(_) => self.writes.push(caller, level >= Durability::High, write),
+            None => self.call_refused(call.waiter, &Unavailable::NoReplicas, clients),
+        }
+    }
+
+    /// The command of a waiter was refused: what may be tried again is.
+    pub(in crate::node) fn call_refused(
+        &mut self,
+        waiter: WaiterId,
+        why: &Unavailable,
+        clients: &mut impl Clients,
+    ) {
+        let again = matches!(
+            why,
+            Unavailable::NoLeader | Unavailable::NotLeader { .. } | Unavailable::Busy(_)
+        );
+        let error = (!again).then(|| Error::new(why.to_string()));
+        self.with_waiters(clients, |shard, link| {
+            shard.call_refused(waiter, error, link)
+        });
+    }
+
+    /// Has this core's shard do something for those who wait.
+    pub(in crate::node) fn with_waiters<C: Clients>(
+        &mut self,
+        clients: &mut C,
+        act: impl FnOnce(&mut Shard, &mut Link<'_, C>),
+    ) {
         if let Some(shard) = &mut self.shard {
             let mut link = Link {
                 out: &mut self.out,
                 metrics: &mut self.metrics,
                 clients,
             };
-            shard.end_wait(wait.waiter, ending, &mut link);
+            act(shard, &mut link);
         }
     }
 }

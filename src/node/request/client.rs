@@ -1,14 +1,14 @@
 //! `CLIENT ..`: what a connection says and asks of itself and of others.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::command::{read_consistency, read_durability};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Filter, Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::session::ReplyMode;
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
+use super::functions::Functions;
+use super::{pause, waiting};
 
 pub(super) const FUNCTIONS: Functions = &[
     ("client|id", |_, client, _| {
@@ -76,11 +76,11 @@ pub(super) const FUNCTIONS: Functions = &[
     ("client|reply", |_, client, request| {
         set_reply_mode(client, request.args)
     }),
-    ("client|pause", Engine::pause),
+    ("client|pause", pause::pause),
     ("client|unpause", |engine, client, request| {
         engine.ask(client, request.id, Question::Pause(None), Purpose::Done)
     }),
-    ("client|unblock", Engine::unblock),
+    ("client|unblock", waiting::unblock),
     ("client|durability", durability),
     ("client|consistency", consistency),
 ];

@@ -1,6 +1,6 @@
 //! Commands on the cluster: what they ask of the Raft core, and of a shard's.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::node::cluster::reply::{ClusterQuery, id_of};
 use crate::node::cluster::view::Change;
 use crate::node::core::engine::Engine;
@@ -9,8 +9,7 @@ use crate::node::raft_core::Save;
 use crate::resp::{Error, Reply, parse_int};
 use crate::slot::{SLOTS, shard_of, slot_of};
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
+use super::functions::Functions;
 
 /// Answers from how this node sees its cluster; `Members`: from what the leader says of it as well.
 macro_rules! view {

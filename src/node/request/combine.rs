@@ -13,16 +13,15 @@ use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose};
+use crate::psync::put_replicas;
 use crate::pubsub::{Audience, Listened};
 use crate::resp::{Args, Error, Reply, Span, encode};
 use crate::rt;
+use crate::session::Sought;
 use crate::tracking::Tracked;
 
-use super::census;
-use super::eventual::joined;
-use super::replication::{begin_to_follow, put_replicas};
 use super::save::SHUTDOWN_FAILED;
-use super::tracking::found;
+use super::{monitor, save, waiting};
 
 impl Engine {
     /// Takes an answer to a question of this core; with the last one, the client gets its reply.
@@ -35,52 +34,45 @@ impl Engine {
         let Some(mut gather) = self.gathers.answered(number, answer) else {
             return;
         };
-        if self.waits_on(&mut gather, clients) || self.shuts_down(&gather) {
+        if waiting::waits_on(self, &mut gather, clients) || save::shuts_down(self, &gather) {
             return;
         }
         if let Purpose::AudienceForPeer(answer) = &gather.purpose {
             return answer.give(&audience(&gather.answers));
         }
-        if matches!(gather.purpose, Purpose::Census) {
-            return census::counted(gather.client, number, &audience(&gather.answers), clients);
+        monitor::begin_watch(self, &gather, clients);
+        let mut reply = None;
+        if let Purpose::Eventual(join) = &gather.purpose {
+            let answers = gather.answers.drain(..).filter_map(|answer| match answer {
+                Answer::Eventual(answer) => Some(answer),
+                _ => None,
+            });
+            reply = Some(join.finish(answers));
         }
-        if let Purpose::Eventual(answer) = &gather.purpose {
-            return answer.give(gather.answers);
-        }
-        if let Purpose::Declare(settings) = &gather.purpose {
-            return self.declare(&gather, settings, clients);
-        }
-        if matches!(gather.purpose, Purpose::Seek) {
-            return found(&gather, clients);
-        }
-        if let Purpose::PourOut = &gather.purpose
-            && let Some(Answer::Pipe(feed)) =
-                gather.answers.pop_if(|one| matches!(one, Answer::Pipe(_)))
-        {
-            if let Some(client) = clients.client(gather.client) {
-                client.complete(gather.seq, false, &mut |_| {});
-                client.feed = Some(feed);
-            }
+        let Some(client) = clients.client(gather.client) else {
             return;
-        }
-        if let Purpose::Follow = gather.purpose
-            && let Some(Answer::Follows(replica, feed)) = gather
-                .answers
-                .pop_if(|one| matches!(one, Answer::Follows(..)))
-        {
-            if let Some(client) = clients.client(gather.client) {
-                begin_to_follow(client, gather.seq, replica, feed);
-            }
-            return;
-        }
-        self.begin_watch(&gather, clients);
-        let reply = match &gather.purpose {
-            Purpose::Shares(how) => joined(how, std::mem::take(&mut gather.answers)),
-            _ => self.reply_of(&gather),
         };
-        if let Some(client) = clients.client(gather.client) {
-            let protocol = client.session.protocol;
-            client.complete(gather.seq, false, &mut |out| encode(&reply, protocol, out));
+        let is_sync = |answer: &mut Answer| matches!(answer, Answer::Sync(_));
+        if let Some(Answer::Sync(started)) = gather.answers.pop_if(is_sync) {
+            return client.begin_sync(gather.seq, started);
+        }
+        match &gather.purpose {
+            // These two requests are still in the connection's input, and are dispatched again.
+            Purpose::Census => audience(&gather.answers).complete_census(client, number),
+            Purpose::Seek => {
+                let found = gather.answers.iter().find_map(|answer| match answer {
+                    Answer::Client(found) => *found,
+                    _ => None,
+                });
+                client.session.tracking.sought =
+                    Some(found.map_or(Sought::NotThere, Sought::Found));
+            }
+            Purpose::Declare(settings) => super::admin::declare(self, &gather, settings, client),
+            _ => {
+                let reply = reply.unwrap_or_else(|| self.reply_of(&gather));
+                let protocol = client.session.protocol;
+                client.complete(gather.seq, false, &mut |out| encode(&reply, protocol, out));
+            }
         }
     }
 
@@ -146,7 +138,7 @@ impl Engine {
             Purpose::Killed { .. } | Purpose::Aborted | Purpose::Done | Purpose::Watch => Reply::Ok,
             Purpose::Shutdown { .. } => Reply::Error(SHUTDOWN_FAILED),
             Purpose::Copies(awaited) => awaited.reply(),
-            Purpose::Status | Purpose::PourOut | Purpose::Follow => match answers.first() {
+            Purpose::Status => match answers.first() {
                 Some(Answer::Status(status)) => Reply::Simple(status),
                 _ => Reply::Null,
             },

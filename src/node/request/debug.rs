@@ -3,16 +3,13 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::command::{DIGEST, LOOK, VALUE_DIGESTS, by_id};
 use crate::config::parse_memory;
 use crate::glob::Pattern;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Protocol, Reply, Span, parse_double};
-
-use super::dispatch::Flow;
-use super::functions::{Request, answer};
 
 const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

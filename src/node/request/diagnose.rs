@@ -1,12 +1,11 @@
 //! LATENCY, MEMORY and SLOWLOG: what is asked of the cores for them.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
+use super::functions::Functions;
 
 /// Makes a reply of what all cores measure.
 macro_rules! report {

@@ -1,6 +1,6 @@
 //! Where the paths of requests fork, by the table's `route`.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request};
 use crate::command::{
     Flags, Group, Keys, Reach, Route, Spec, is_following, is_of_no_database, mutation, resolve,
     runs_script,
@@ -8,24 +8,15 @@ use crate::command::{
 use crate::config::Durability;
 use crate::keyspace::Hash64;
 use crate::node::core::engine::Engine;
-use crate::resp::{Args, Error};
+use crate::node::core::scatter_gather::{Purpose, Question, each};
+use crate::resp::{Args, Error, Protocol};
+use crate::session::Role;
 use crate::slot::{shard_of, slot_of};
+use crate::tracking::end_exception;
 
-use super::functions::{Request, before_exec, function};
+use super::functions::{before_exec, function};
+use super::monitor;
 use super::monitor::is_done_at_once;
-use super::pubsub::refused_by_role;
-use super::tracking::end_exception;
-
-/// What the connection does after a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flow {
-    /// On to the next request.
-    Continue,
-    /// The request was not taken: it comes again once replies have come.
-    Wait,
-    /// Send what is to be sent, then close.
-    Close,
-}
 
 /// A request whose command was found, or what is wrong with it.
 pub struct Resolved {
@@ -115,7 +106,7 @@ impl Engine {
             && flow != Flow::Wait
         {
             let after = self.out.monitors.ends();
-            self.show(client, spec, args);
+            monitor::show(self, client, spec, args);
             if runs_script(spec) {
                 // It may have run at once, and its calls are to follow it.
                 self.out.monitors.move_last_line(&after, &before);
@@ -179,7 +170,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         if self.eventual.has(client.session.db) && is_eventual(spec) {
-            return self.ask_eventual(client, id, spec, args);
+            return self.run_eventual(client, Request { id, spec, args });
         }
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
             self.free_ms = self.now_ms;
@@ -198,7 +189,7 @@ impl Engine {
             Route::WriteAll(_) => {
                 let flow = self.write(client, id, spec, args, durability);
                 if flow != Flow::Wait && self.eventual.is_on() && spec.name == "flushall" {
-                    self.flush_eventual();
+                    self.eventual().flush_all();
                 }
                 flow
             }
@@ -303,10 +294,81 @@ impl Engine {
             Some(_) => Target::Many,
         }
     }
+
+    /// Asks every core. The reply takes its place among the client's.
+    pub(super) fn ask(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        question: Question,
+        purpose: Purpose,
+    ) -> Flow {
+        let (to, questions) = (
+            (id, client.await_remote()),
+            each(0..self.layout.cores, question),
+        );
+        self.gathers
+            .scatter(&mut self.out.mail, to, purpose, questions);
+        Flow::Continue
+    }
+
+    /// Asks the Raft core.
+    pub(super) fn ask_raft(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        question: Question,
+        purpose: Purpose,
+    ) -> Flow {
+        self.ask_core(client, id, self.layout.raft_core, question, purpose)
+    }
+
+    /// Asks one core.
+    pub(super) fn ask_core(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        core: usize,
+        question: Question,
+        purpose: Purpose,
+    ) -> Flow {
+        let to = (id, client.await_remote());
+        self.gathers
+            .scatter(&mut self.out.mail, to, purpose, [(core, question)]);
+        Flow::Continue
+    }
 }
 
 /// Whether a command is carried out by the replica where its database is eventual.
 #[inline]
 pub(super) fn is_eventual(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_of_no_database(spec)
+}
+
+/// Why a connection may not send a command that it may once it does not listen, or watch, any more.
+#[cold]
+fn refused_by_role(client: &Client, spec: &Spec) -> Option<Error> {
+    if client.session.is_executing() {
+        // It became a listener in its own transaction, whose EXEC comes again for the rest.
+        return None;
+    }
+    let is_about_listening = spec.name.ends_with("subscribe");
+    let is_about_connection = matches!(spec.name, "ping" | "quit" | "reset");
+    match client.session.role {
+        Role::Listener if client.session.protocol == Protocol::Resp2 => {
+            let text = format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+                 are allowed in this context",
+                spec.name
+            );
+            (!is_about_listening && !is_about_connection).then(|| Error::new(text))
+        }
+        Role::Monitor if spec.route != Route::Session || spec.publishes() => {
+            Some(Error::fixed("ERR Replica can't interact with the keyspace"))
+        }
+        Role::Replica if spec.name != "replconf" => Some(Error::fixed(
+            "ERR a replica says how far it is, and nothing else",
+        )),
+        _ => None,
+    }
 }

@@ -5,24 +5,15 @@
 
 use std::sync::LazyLock;
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request};
 use crate::command::{Spec, help, public};
 use crate::node::core::engine::Engine;
-use crate::resp::{Args, Error, Reply};
+use crate::resp::Error;
 
-use super::dispatch::Flow;
 use super::{
-    acl, admin, client, cluster, diagnose, monitor, pubsub, replication, script, sentinel, session,
-    tracking, transaction,
+    acl, admin, client, cluster, diagnose, features, monitor, script, sentinel, session,
+    transaction,
 };
-
-/// A request with its command. `id` is what [`Clients`](crate::client::Clients) knows its connection by.
-#[derive(Clone, Copy)]
-pub struct Request<'r> {
-    pub id: u64,
-    pub spec: &'static Spec,
-    pub args: Args<'r>,
-}
 
 /// What a command does. Where it answers [`Flow::Wait`] nothing has happened, and it is called again.
 pub type Function = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
@@ -30,7 +21,7 @@ pub type Function = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 /// Commands by their full names (`config|get`).
 pub type Functions = &'static [(&'static str, Function)];
 
-const FAMILIES: [Functions; 13] = [
+const FAMILIES: [Functions; 11] = [
     session::FUNCTIONS,
     transaction::FUNCTIONS,
     client::FUNCTIONS,
@@ -38,11 +29,9 @@ const FAMILIES: [Functions; 13] = [
     diagnose::FUNCTIONS,
     cluster::FUNCTIONS,
     script::FUNCTIONS,
-    replication::FUNCTIONS,
-    pubsub::FUNCTIONS,
+    features::FUNCTIONS,
     monitor::FUNCTIONS,
     sentinel::FUNCTIONS,
-    tracking::FUNCTIONS,
     acl::FUNCTIONS,
 ];
 
@@ -87,12 +76,6 @@ fn other(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
         Some(container) => client.reply(&help(container)),
         None => client.refuse(Error::new(format!("ERR {name} is not supported"))),
     }
-    Flow::Continue
-}
-
-/// Answers at once.
-pub(super) fn answer(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
-    client.reply(&reply.unwrap_or_else(Reply::Error));
     Flow::Continue
 }
 

@@ -5,7 +5,7 @@
 //!   session    answered here (PING, HELLO, SELECT ..)
 //!   read       this core's shard at once; another's by one message a turn and core
 //!   write      into the turn's batch
-//!   eventual   the replica of the key's core at once, whatever the log does
+//!   features   pub/sub, tracking, eventual databases, PSYNC: handed to their modules
 //!   admin ..   asks all cores, or the Raft core, and makes one reply of the answers
 //! ```
 
@@ -13,29 +13,22 @@ mod acl;
 mod admin;
 mod admit;
 mod blocking;
-mod census;
 mod client;
 mod cluster;
 mod combine;
 mod debug;
 mod diagnose;
 pub mod dispatch;
-mod eventual;
+mod features;
 mod functions;
 mod monitor;
 mod pause;
-mod permit;
-mod pubsub;
 mod read;
-mod replication;
 mod report;
 mod save;
 mod script;
 mod sentinel;
 mod session;
-mod slot_scan;
-mod tracking;
 mod transaction;
 mod waiting;
-mod work;
 mod write;

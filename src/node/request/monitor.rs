@@ -3,7 +3,7 @@
 //! Every core knows of it before it is answered. Commands of administrators are not shown, as in Redis;
 //! what is queued in a transaction is when it is carried out.
 
-use crate::client::{Client, Clients};
+use crate::client::{Client, Clients, Flow, Request};
 use crate::clock;
 use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
 use crate::node::core::engine::Engine;
@@ -11,11 +11,10 @@ use crate::node::core::scatter_gather::{Gather, Purpose, Question};
 use crate::resp::{Args, Error};
 use crate::session::{Role, Transaction};
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request};
+use super::functions::Functions;
 use super::session::database;
 
-pub(super) const FUNCTIONS: Functions = &[("monitor", Engine::monitor)];
+pub(super) const FUNCTIONS: Functions = &[("monitor", monitor)];
 
 /// Whether a command is carried out between MULTI and EXEC, and not queued.
 pub(super) fn is_done_at_once(spec: &Spec) -> bool {
@@ -23,83 +22,70 @@ pub(super) fn is_done_at_once(spec: &Spec) -> bool {
     names.contains(&spec.name)
 }
 
-impl Engine {
-    /// `MONITOR`
-    fn monitor(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        if client.session.is_executing() {
-            let text = "ERR MONITOR isn't allowed for DENY BLOCKING client";
-            return self.refuse(client, Error::fixed(text));
-        }
-        match client.session.role {
-            // As Redis: it is not even answered.
-            Role::Monitor => Flow::Continue,
-            _ if !client.is_idle() => Flow::Wait,
-            _ => {
-                client.is_followed = true;
-                client.session.role = Role::Monitor;
-                let question = Question::Watch(self.core, true);
-                self.ask(client, request.id, question, Purpose::Watch)
-            }
+/// `MONITOR`
+fn monitor(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    if client.session.is_executing() {
+        let text = "ERR MONITOR isn't allowed for DENY BLOCKING client";
+        return engine.refuse(client, Error::fixed(text));
+    }
+    match client.session.role {
+        // As Redis: it is not even answered.
+        Role::Monitor => Flow::Continue,
+        _ if !client.is_idle() => Flow::Wait,
+        _ => {
+            client.is_followed = true;
+            client.session.role = Role::Monitor;
+            let question = Question::Watch(engine.core, true);
+            engine.ask(client, request.id, question, Purpose::Watch)
         }
     }
+}
 
-    /// Every core knows that a client of this one watches.
-    pub(super) fn begin_watch(&mut self, gather: &Gather, clients: &mut impl Clients) {
-        if !matches!(gather.purpose, Purpose::Watch) {
-            return;
-        }
-        let client = clients.client(gather.client);
-        if client.is_some_and(|client| client.session.role == Role::Monitor) {
-            self.out.monitors.own.push(gather.client);
-        } else {
-            // It is gone, or was reset.
-            self.end_watch(gather.client);
-        }
+/// Every core knows that a client of this one watches.
+pub(super) fn begin_watch(engine: &mut Engine, gather: &Gather, clients: &mut impl Clients) {
+    if !matches!(gather.purpose, Purpose::Watch) {
+        return;
     }
-
-    /// A connection does not watch any more.
-    pub(in crate::node) fn end_watch(&mut self, id: u64) {
-        self.out.monitors.own.retain(|own| *own != id);
-        if self.out.monitors.own.is_empty() {
-            for core in 0..self.layout.cores {
-                // Nobody waits for the answers.
-                self.out.ask(core, 0, Question::Watch(self.core, false));
-            }
-        }
+    let client = clients.client(gather.client);
+    if client.is_some_and(|client| client.session.role == Role::Monitor) {
+        engine.out.monitors.own.push(gather.client);
+    } else {
+        // It is gone, or was reset.
+        engine.out.end_monitor(gather.client);
     }
+}
 
-    /// Shows a request that was taken.
-    pub(super) fn show(&mut self, client: &Client, spec: &Spec, args: Args<'_>) {
-        // Redis flags scripts to show them before they run.
-        let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
-        if !spec.flags.has(Flags::ADMIN) && !is_skipped {
-            let session = &client.session;
-            let monitors = &mut self.out.monitors;
-            monitors.show(
-                clock::now_us(),
-                session.db,
-                &session.address,
-                args.get(0),
-                args,
-            );
-        }
+/// Shows a request that was taken.
+pub(super) fn show(engine: &mut Engine, client: &Client, spec: &Spec, args: Args<'_>) {
+    // Redis flags scripts to show them before they run.
+    let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
+    if !spec.flags.has(Flags::ADMIN) && !is_skipped {
+        let session = &client.session;
+        let monitors = &mut engine.out.monitors;
+        monitors.show(
+            clock::now_us(),
+            session.db,
+            &session.address,
+            args.get(0),
+            args,
+        );
     }
+}
 
-    /// Shows what is queued in a transaction that is about to be carried out.
-    pub(super) fn show_queued(&mut self, client: &Client, transaction: &Transaction) {
-        let mut spans = Vec::new();
-        for queued in &transaction.queued {
-            let Some((spec, mut db, args)) = queued_command(queued, &mut spans) else {
-                continue;
-            };
-            if spec.name == "select" {
-                db = database(args.get(1)).unwrap_or(db);
-            }
-            if !spec.flags.has(Flags::ADMIN) {
-                let name = mutation::typed_name(spec.name, args);
-                let (now_us, address) = (clock::now_us(), &client.session.address);
-                self.out.monitors.show(now_us, db, address, &name, args);
-            }
+/// Shows what is queued in a transaction that is about to be carried out.
+pub(super) fn show_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
+    let mut spans = Vec::new();
+    for queued in &transaction.queued {
+        let Some((spec, mut db, args)) = queued_command(queued, &mut spans) else {
+            continue;
+        };
+        if spec.name == "select" {
+            db = database(args.get(1)).unwrap_or(db);
+        }
+        if !spec.flags.has(Flags::ADMIN) {
+            let name = mutation::typed_name(spec.name, args);
+            let (now_us, address) = (clock::now_us(), &client.session.address);
+            engine.out.monitors.show(now_us, db, address, &name, args);
         }
     }
 }

@@ -1,17 +1,18 @@
 //! Reads: on this core at once, on another by one message a turn, or at a position of the log.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, write_command};
 use crate::clock;
 use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
 use crate::config::Consistency;
+use crate::keyspace::Event;
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::Authority;
+use crate::pubsub::Scripts;
 use crate::resp::{Args, Protocol, Reply};
 use crate::shard::Caller;
 use crate::tracking::ClientAt;
 
-use super::dispatch::{Flow, Target};
-use super::permit::write_command;
+use super::dispatch::Target;
 
 impl Engine {
     /// A read: here and now where its shard is this core's and no write of its connection is in
@@ -25,7 +26,7 @@ impl Engine {
         args: Args<'_>,
     ) -> Flow {
         if spec.group == Group::Scripting {
-            if !self.take_script_census(client, id, spec, args) {
+            if !self.take_census(client, id, Scripts::One(spec, args)) {
                 return Flow::Wait;
             }
             self.keep_script(spec, args);
@@ -59,7 +60,7 @@ impl Engine {
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = own.context(db as usize, self.now_ms, protocol == Protocol::Resp3);
         let timing = self.metrics.time(self.out.is_short(spec, args));
-        let asks_for_misses = self.out.notifications.asks_for_misses();
+        let asks_for_misses = self.out.pubsub.events().has(Event::Missed);
         let absent = asks_for_misses.then(|| KeyMisses::before(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
@@ -68,12 +69,11 @@ impl Engine {
         client.reply_with(outcome);
         if let Some(absent) = absent {
             let missed = absent.missed(&context);
-            self.out
-                .notifications
-                .tell_missed(db, &missed, &mut self.out.pubsub);
+            self.out.pubsub.notify_misses(db, &missed);
         }
         if client.session.tracking.remembers() {
-            self.out.note_read(ClientAt::new(self.core, id), spec, args);
+            let (out, by) = (&mut self.out, ClientAt::new(self.core, id));
+            out.tracking.note_read(by, spec, args, &mut out.mail);
         }
         let error = error.as_ref().map(|error| &*error.0);
         let us = self.metrics.ran(spec.id, timing, error);

@@ -1,6 +1,8 @@
 //! What this core answers of itself, where it or another core asks. Not done here: the reply that is
 //! made of all answers (`combine`).
 
+use std::time::Duration;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::client::Clients;
@@ -10,10 +12,15 @@ use crate::keyspace::Database;
 use crate::limits::DATABASES;
 use crate::metrics::{KeyspaceInfo, PersistenceInfo};
 use crate::node::core::engine::{DefaultLevels, Engine};
-use crate::node::core::scatter_gather::{Answer, Filter, Question, Report, SlotScan};
+use crate::node::core::scatter_gather::{Answer, Filter, Question, Report};
+use crate::node::core::slot_scan::SlotScan;
+use crate::pubsub::Audience;
 use crate::resp::Error;
+use crate::rt;
 use crate::session::{Role, Session};
 use crate::shard::Ending;
+
+use super::{save, waiting};
 
 impl Engine {
     /// Answers a question of core `from`.
@@ -63,13 +70,13 @@ impl Engine {
                 Answer::Done(Ok(()))
             }
             Question::Unblock(session, fails) => {
-                match self.end_wait(session, fails, (from, number), clients) {
+                match waiting::end_wait(self, session, fails, (from, number), clients) {
                     Some(ended) => Answer::Count(ended),
                     None => return,
                 }
             }
-            Question::Seek(session) => Answer::Client(self.seek(session, clients)),
-            Question::AbortShutdown => Answer::Count(self.abort_shutdowns(clients)),
+            Question::Seek(session) => Answer::Client(self.out.tracking.seek(session, clients)),
+            Question::AbortShutdown => Answer::Count(save::abort_shutdowns(self, clients)),
             Question::ResetCounts => {
                 self.metrics.reset();
                 if let Some(shard) = &self.shard {
@@ -116,10 +123,7 @@ impl Engine {
                 Some(raft) => Answer::Cluster(Box::new(raft.cluster_view())),
                 None => return,
             },
-            Question::Share(command, caller) => {
-                Answer::Share(self.core, self.run_share(&command, &caller))
-            }
-            Question::Eventual(asked) => Answer::Bytes(self.answer_eventual(&asked)),
+            Question::Eventual(question) => Answer::Eventual(self.eventual().answer(&question)),
             Question::SlotKeys { db, slot, keys_max } => {
                 return self.gathers.scans.push_back(SlotScan {
                     from,
@@ -135,8 +139,7 @@ impl Engine {
             Question::Copies(..)
             | Question::Members
             | Question::Checkpoint(_)
-            | Question::PourOut(..)
-            | Question::Follow(..)
+            | Question::Sync(_)
             | Question::Change(_)
             | Question::PeersAudience(_) => {
                 return self.work_for(from, number, question);
@@ -231,19 +234,12 @@ impl Engine {
             }
         }
         report.eventual = self.eventual.held();
-        if let Some(cluster) = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref())
-            && self.eventual.is_on()
-        {
-            report.eventual_fields = cluster.rpc.eventual.view();
-        }
+        report.eventual_fields = self.eventual.sync_fields();
         report.listening = self.out.pubsub.listened();
         report.tracked = self.out.tracking.tracked();
         if let Some(raft) = &self.raft {
             let written_index = raft.sequencer.written_index();
-            report.replicas = raft
-                .state_machine
-                .replicas
-                .views(written_index, self.now_ms);
+            report.replicas = self.out.psync.views(written_index, self.now_ms);
         }
         report.trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
         report.raft = self.raft.as_ref().map(|raft| {
@@ -254,6 +250,80 @@ impl Engine {
             Box::new((raft.cluster_view(), persistence))
         });
         report
+    }
+
+    /// Raft core: spawns a task for a question of core `from` that takes a while. It answers through
+    /// [`Worked`](crate::node::core::scatter_gather::Worked).
+    fn work_for(&self, from: usize, number: u64, question: Question) {
+        let Some(raft) = &self.raft else {
+            return;
+        };
+        let (worked, parker) = (self.gathers.worked.clone(), raft.sequencer.parker.clone());
+        let answer = move |answer| {
+            worked.push(from, number, answer);
+            parker.notify();
+        };
+        match question {
+            Question::Copies(awaited, round_ms) => {
+                let copies = raft.copies.clone();
+                let patience = Duration::from_millis(round_ms);
+                rt::spawn(async move {
+                    answer(match copies.awaited(awaited, patience).await {
+                        Ok(others) => Answer::Copies(others),
+                        Err(error) => Answer::Done(Err(error.to_string())),
+                    });
+                });
+            }
+            Question::Members => {
+                let mut view = Box::new(raft.cluster_view());
+                let cluster = raft.cluster.clone();
+                rt::spawn(async move {
+                    if let Some(cluster) = cluster {
+                        cluster.rpc.complete(&mut view).await;
+                    }
+                    answer(Answer::Cluster(view));
+                });
+            }
+            Question::Change(asked) => {
+                let cluster = raft.cluster.clone();
+                rt::spawn(async move {
+                    let made = match cluster {
+                        Some(cluster) => cluster.change(&asked.to_string()).await,
+                        None => Err(Error::fixed(
+                            "ERR this node has no port for peers: give a peer-port",
+                        )),
+                    };
+                    answer(match made {
+                        Ok(()) => Answer::Done(Ok(())),
+                        Err(error) => Answer::Refused(error),
+                    });
+                });
+            }
+            Question::PeersAudience(query) => {
+                let relay = raft.relay().cloned();
+                rt::spawn(async move {
+                    answer(Answer::Audience(match relay {
+                        Some(relay) => relay.audience(query).await,
+                        None => Audience::default(),
+                    }));
+                });
+            }
+            Question::Sync(request) => {
+                let started = self
+                    .out
+                    .psync
+                    .start(request, raft, &self.catalog, self.now_ms);
+                answer(started.map_or_else(Answer::Refused, Answer::Sync));
+            }
+            Question::Checkpoint(asked) => raft.save(asked, move |said| {
+                answer(match said {
+                    Ok(None) => Answer::Done(Ok(())),
+                    Ok(Some(status)) => Answer::Status(status),
+                    Err(why) => Answer::Done(Err(why)),
+                });
+            }),
+            _ => {}
+        }
     }
 }
 

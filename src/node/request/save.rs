@@ -2,82 +2,81 @@
 //!
 //! A checkpoint is what Redis' snapshot and its rewritten log are together.
 
-use crate::client::{Client, Clients};
+use crate::client::{Client, Clients, Flow, Request};
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Protocol, Reply, encode};
 
-use super::dispatch::Flow;
-use super::functions::Request;
-
 /// What the client of a SHUTDOWN hears that did not come about.
 pub const SHUTDOWN_FAILED: Error = Error::fixed("ERR Errors trying to SHUTDOWN. Check logs.");
 
-impl Engine {
-    /// `BGSAVE [SCHEDULE]`
-    pub(super) fn save_in_background(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, args, .. } = request;
-        let schedule = args.is(1, "schedule");
-        if args.len() > 2 || (args.len() == 2 && !schedule) {
-            return self.refuse(client, Error::SYNTAX);
-        }
-        let save = Save::Background { schedule };
-        self.ask_raft(client, id, Question::Checkpoint(save), Purpose::Status)
+/// `BGSAVE [SCHEDULE]`
+pub(super) fn save_in_background(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+) -> Flow {
+    let Request { id, args, .. } = request;
+    let schedule = args.is(1, "schedule");
+    if args.len() > 2 || (args.len() == 2 && !schedule) {
+        return engine.refuse(client, Error::SYNTAX);
     }
+    let save = Save::Background { schedule };
+    engine.ask_raft(client, id, Question::Checkpoint(save), Purpose::Status)
+}
 
-    /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. What is acknowledged is in the log: a
-    /// checkpoint is taken only for SAVE, and nothing is waited for that NOW could leave out.
-    pub(super) fn shut_down(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, args, .. } = request;
-        let has = |word: &str| (1..args.len()).any(|at| args.is(at, word));
-        let known = ["nosave", "save", "now", "force", "abort"];
-        let is_known = |at: usize| known.iter().any(|word| args.is(at, word));
-        let aborts = has("abort");
-        let contradicts = has("save") && has("nosave");
-        if !(1..args.len()).all(is_known) || contradicts || (aborts && args.len() > 2) {
-            return self.refuse(client, Error::SYNTAX);
-        }
-        if aborts {
-            return self.ask(client, id, Question::AbortShutdown, Purpose::Aborted);
-        }
-        if has("save") {
-            // No reply but an error: the connection closes.
-            client.is_pausing = true;
-            let purpose = Purpose::Shutdown {
-                force: has("force"),
-            };
-            return self.ask_raft(client, id, Question::Checkpoint(Save::Behind), purpose);
-        }
-        let _ = self.events.send(Event::StopAsked);
-        Flow::Continue
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. What is acknowledged is in the log: a
+/// checkpoint is taken only for SAVE, and nothing is waited for that NOW could leave out.
+pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let Request { id, args, .. } = request;
+    let has = |word: &str| (1..args.len()).any(|at| args.is(at, word));
+    let known = ["nosave", "save", "now", "force", "abort"];
+    let is_known = |at: usize| known.iter().any(|word| args.is(at, word));
+    let aborts = has("abort");
+    let contradicts = has("save") && has("nosave");
+    if !(1..args.len()).all(is_known) || contradicts || (aborts && args.len() > 2) {
+        return engine.refuse(client, Error::SYNTAX);
     }
-
-    /// The checkpoint of a SHUTDOWN is complete, or failed. Answers whether the node stops.
-    pub(in crate::node) fn shuts_down(&self, gather: &Gather) -> bool {
-        let Purpose::Shutdown { force } = gather.purpose else {
-            return false;
+    if aborts {
+        return engine.ask(client, id, Question::AbortShutdown, Purpose::Aborted);
+    }
+    if has("save") {
+        // No reply but an error: the connection closes.
+        client.is_pausing = true;
+        let purpose = Purpose::Shutdown {
+            force: has("force"),
         };
-        let is_saved = matches!(gather.answers[..], [Answer::Done(Ok(()))]);
-        if is_saved || force {
-            let _ = self.events.send(Event::StopAsked);
-        }
-        is_saved || force
+        return engine.ask_raft(client, id, Question::Checkpoint(Save::Behind), purpose);
     }
+    let _ = engine.events.send(Event::StopAsked);
+    Flow::Continue
+}
 
-    /// Gives up what SHUTDOWNs of this core's clients wait for. Answers how many there were.
-    pub(in crate::node) fn abort_shutdowns(&mut self, clients: &mut impl Clients) -> usize {
-        let is_shutdown = |one: &Gather| matches!(one.purpose, Purpose::Shutdown { .. });
-        let aborted = self.gathers.take(is_shutdown);
-        for gather in &aborted {
-            if let Some(client) = clients.client(gather.client) {
-                let error = Reply::Error(SHUTDOWN_FAILED);
-                client.complete(gather.seq, false, &mut |out| {
-                    encode(&error, Protocol::Resp2, out);
-                });
-            }
-        }
-        aborted.len()
+/// The checkpoint of a SHUTDOWN is complete, or failed. Answers whether the node stops.
+pub(super) fn shuts_down(engine: &Engine, gather: &Gather) -> bool {
+    let Purpose::Shutdown { force } = gather.purpose else {
+        return false;
+    };
+    let is_saved = matches!(gather.answers[..], [Answer::Done(Ok(()))]);
+    if is_saved || force {
+        let _ = engine.events.send(Event::StopAsked);
     }
+    is_saved || force
+}
+
+/// Gives up what SHUTDOWNs of this core's clients wait for. Answers how many there were.
+pub(super) fn abort_shutdowns(engine: &mut Engine, clients: &mut impl Clients) -> usize {
+    let is_shutdown = |one: &Gather| matches!(one.purpose, Purpose::Shutdown { .. });
+    let aborted = engine.gathers.take(is_shutdown);
+    for gather in &aborted {
+        if let Some(client) = clients.client(gather.client) {
+            let error = Reply::Error(SHUTDOWN_FAILED);
+            client.complete(gather.seq, false, &mut |out| {
+                encode(&error, Protocol::Resp2, out);
+            });
+        }
+    }
+    aborted.len()
 }

@@ -1,12 +1,9 @@
-//! Scripts as far as the connection's core has to do with them: they run in the order of the log, on the
-//! shards.
+//! The scripting commands that a connection answers itself.
 
-use crate::command::{KEEP, Spec, brings_new, mutation};
-use crate::node::core::engine::Engine;
-use crate::node::order::submission::nobodys;
-use crate::resp::{Args, Error, Reply};
+use crate::client::answer;
+use crate::resp::{Error, Reply};
 
-use super::functions::{Functions, answer};
+use super::functions::Functions;
 
 /// A script ends by itself, at the same place on every replica: nobody meets one that runs.
 const NOT_BUSY: Error = Error::fixed("NOTBUSY No scripts in execution right now.");
@@ -24,16 +21,3 @@ pub(super) const FUNCTIONS: Functions = &[
         answer(client, answered)
     }),
 ];
-
-impl Engine {
-    /// Has every shard keep a script that comes with a read, so that `EVALSHA_RO` finds it later.
-    #[cold]
-    pub(super) fn keep_script(&mut self, spec: &Spec, args: Args<'_>) {
-        if self.has_room() && brings_new(&self.catalog, spec, args) {
-            self.writes.push(nobodys(self.core), false, |commands| {
-                let body = args.get(1);
-                mutation::write_slices(commands, KEEP, mutation::MANY, 0, &[body]);
-            });
-        }
-    }
-}

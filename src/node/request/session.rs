@@ -1,19 +1,18 @@
 //! Commands that a connection answers from its session.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer};
 use crate::command::{resolve, split_with};
 use crate::compat::REDIS_VERSION;
 use crate::config::Consistency;
+use crate::eventual::NO_LEVEL;
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::session::Role;
 
+use super::acl;
 use super::client::{NO_NAME, is_name};
-use super::dispatch::Flow;
-use super::eventual::NO_LEVEL;
-use super::functions::{Functions, Request, answer};
-use super::pubsub::ping_of_listener;
+use super::functions::Functions;
 
 pub(super) const FUNCTIONS: Functions = &[
     ("ping", ping),
@@ -28,10 +27,10 @@ pub(super) const FUNCTIONS: Functions = &[
         Flow::Close
     }),
     ("reset", |engine, client, request| {
-        if client.awaits_version() || !engine.leave_role(client, request.id) {
+        if client.awaits_version() || !leave_role(engine, client, request.id) {
             return Flow::Wait;
         }
-        engine.end_tracking(client, request.id);
+        engine.out.tracking.end_tracking(client, request.id);
         client.session.reset();
         answer(client, Ok(Reply::Simple("RESET")))
     }),
@@ -115,7 +114,7 @@ fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow
         Err(error) => return answer(client, Err(error)),
     };
     if let Some((name, password)) = greeting.login
-        && let Err(flow) = engine.log_in(client, request, name, password)
+        && let Err(flow) = acl::log_in(engine, client, request, name, password)
     {
         return flow;
     }
@@ -211,4 +210,23 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 pub(super) fn database(number: &[u8]) -> Option<u8> {
     let number = u8::try_from(parse_int(number)?).ok()?;
     (usize::from(number) < crate::limits::DATABASES).then_some(number)
+}
+
+/// Ends a connection's subscriptions or monitoring. False while messages for it are to be written first.
+fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
+    match client.session.role {
+        Role::Requests => {}
+        _ if !engine.out.pubsub.is_up_to_date(client) => return false,
+        Role::Listener => engine.out.pubsub.leave_all(id),
+        Role::Monitor => engine.out.end_monitor(id),
+        // It stays one.
+        Role::Replica => return false,
+    }
+    true
+}
+
+/// `PING` of a connection that speaks RESP2 and listens: in the form of a message.
+fn ping_of_listener(args: Args<'_>) -> Reply<'_> {
+    let text = args.at(1).unwrap_or_default();
+    Reply::Array(vec![Reply::bulk(b"pong"), Reply::bulk(text)])
 }

@@ -14,21 +14,22 @@
 //!
 //! Not done here: `WITH` in a transaction, which has one level as a whole.
 
-use crate::client::Client;
+use crate::client::{Client, Flow, Request, answer, write_command};
 use crate::command::{
     EXEC, Flags, Route, Spec, VERSION, by_id, is_following, mutation, queued_command,
     refused_by_eventual, write_watched,
 };
+use crate::eventual::NO_WATCH;
 use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::node::core::engine::Engine;
+use crate::pubsub::Scripts;
 use crate::resp::{Args, Error, Reply, Span, reply_bytes, reply_line};
 use crate::session::{Progress, Transaction, Watched};
 use crate::slot::slot_of;
 
-use super::dispatch::{Flow, is_eventual};
-use super::eventual::NO_WATCH;
-use super::functions::{Functions, Request, answer, function};
-use super::permit::write_command;
+use super::dispatch::is_eventual;
+use super::functions::{Functions, function};
+use super::monitor;
 use super::session::database;
 
 pub(super) const FUNCTIONS: Functions = &[
@@ -211,7 +212,7 @@ impl Engine {
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
-        if !self.take_transaction_census(client, id, &transaction) {
+        if !self.take_census(client, id, Scripts::Queued(&transaction)) {
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
@@ -219,7 +220,7 @@ impl Engine {
             self.look_at_queued(client, &mut transaction);
         }
         if self.out.monitors.are_there {
-            self.show_queued(client, &transaction);
+            monitor::show_queued(self, client, &transaction);
         }
         let watched = client.session.unwatch();
         let (buffer, spans) = self.exec_arguments(write_watched(&watched), &transaction);

@@ -1,16 +1,17 @@
 //! Writes: into the turn's batch.
 
-use crate::client::Client;
-use crate::command::{Group, Spec, mutation};
+use crate::client::{Client, Flow, write_command};
+use crate::command::{Group, KEEP, Spec, brings_new, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
+use crate::node::order::submission::nobodys;
 use crate::node::raft_status::Authority;
+use crate::pubsub::Scripts;
 use crate::resp::Args;
 use crate::shard::Caller;
 
-use super::dispatch::{Flow, Target};
-use super::permit::write_command;
+use super::dispatch::Target;
 
 impl Engine {
     /// A write: into the turn's batch.
@@ -30,7 +31,8 @@ impl Engine {
             Target::One(slot, _) => slot,
             Target::Many => mutation::MANY,
         };
-        if spec.group == Group::Scripting && !self.take_script_census(client, id, spec, args) {
+        if spec.group == Group::Scripting && !self.take_census(client, id, Scripts::One(spec, args))
+        {
             return Flow::Wait;
         }
         self.push_write(client, id, spec.id, slot, args, durability);
@@ -95,5 +97,16 @@ impl Engine {
         }
         self.writes.set_at_all(all);
         true
+    }
+
+    /// Has every shard keep a script that comes with a read, so that `EVALSHA_RO` finds it later.
+    #[cold]
+    pub(super) fn keep_script(&mut self, spec: &Spec, args: Args<'_>) {
+        if self.has_room() && brings_new(&self.catalog, spec, args) {
+            self.writes.push(nobodys(self.core), false, |commands| {
+                let body = args.get(1);
+                mutation::write_slices(commands, KEEP, mutation::MANY, 0, &[body]);
+            });
+        }
     }
 }

@@ -1,39 +1,12 @@
-//! `CLIENT TRACKING` and its like: what a connection wants to be told of. What it is told then, and when, is
-//! `node/tracking`.
+//! `CLIENT TRACKING`, `CLIENT CACHING` and `CLIENT TRACKINGINFO`.
 
-use crate::client::{Client, Clients};
+use crate::acl::User;
+use crate::client::{Client, Clients, Flow, Request, answer};
 use crate::command::Spec;
-use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::session::{Redirect, Sought, Tracking, TrackingMode};
+use crate::session::{self, Redirect, Sought, TrackingMode};
 
-use super::dispatch::Flow;
-use super::functions::{Functions, Request, answer};
-
-pub(super) const FUNCTIONS: Functions = &[
-    ("client|tracking", Engine::track),
-    ("client|caching", |_, client, request| {
-        let excepted = except_next(&mut client.session.tracking, request.args);
-        answer(client, excepted.map(|()| Reply::Ok))
-    }),
-    ("client|getredir", |_, client, _| {
-        let session = client.session.tracking.redirected_to();
-        answer(client, Ok(Reply::Int(session)))
-    }),
-    ("client|trackinginfo", |engine, client, request| {
-        let prefixes = engine.out.tracking.prefixes_of(request.id);
-        let reply = Reply::Map(vec![
-            Reply::bulk(b"flags"),
-            Reply::Set(flags(&client.session.tracking)),
-            Reply::bulk(b"redirect"),
-            Reply::Int(client.session.tracking.redirected_to()),
-            Reply::bulk(b"prefixes"),
-            Reply::bulks(prefixes.map(|prefix| prefix.to_vec())),
-        ]);
-        answer(client, Ok(reply))
-    }),
-];
+use super::exchange::Tracking;
 
 /// What `CLIENT TRACKING` asks for.
 #[derive(Default)]
@@ -106,36 +79,40 @@ impl<'a> Options<'a> {
     }
 }
 
-impl Engine {
+impl Tracking {
     /// `CLIENT TRACKING ON|OFF [option ..]`. Where another connection is named, the request waits until every
-    /// core has said whether it is there.
-    fn track(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    /// core has answered `seek`, which is called with its id.
+    ///
+    /// # Errors
+    /// The user may not read all keys with the prefixes.
+    pub fn configure(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        seek: impl FnOnce(u64),
+    ) -> Result<Flow, Error> {
         let Request { id, args, .. } = request;
         let options = match Options::read(args) {
             Ok(options) => options,
-            Err(error) => return answer(client, Err(error)),
+            Err(error) => return Ok(answer(client, Err(error))),
         };
-        if options.follows && !self.may_follow(client, &options.prefixes) {
+        if options.follows && !may_follow(client, &options.prefixes) {
             let text = "NOPERM No permissions to access a key";
-            return self.refuse(client, Error::fixed(text));
+            return Err(Error::fixed(text));
         }
         let sought = &mut client.session.tracking.sought;
         let redirect = match (options.redirect, *sought) {
             (None, _) => None,
             (Some(session), None) => {
                 *sought = Some(Sought::Pending);
-                let cores = self.layout.cores;
-                let number = self.gathers.begin(id, 0, Purpose::Seek, cores);
-                for core in 0..cores {
-                    self.out.ask(core, number, Question::Seek(session as u64));
-                }
-                return Flow::Wait;
+                seek(session as u64);
+                return Ok(Flow::Wait);
             }
-            (_, Some(Sought::Pending)) => return Flow::Wait,
+            (_, Some(Sought::Pending)) => return Ok(Flow::Wait),
             (_, Some(Sought::NotThere)) => {
                 *sought = None;
                 let text = "ERR The client ID you want redirect to does not exist";
-                return answer(client, Err(Error::fixed(text)));
+                return Ok(answer(client, Err(Error::fixed(text))));
             }
             (_, Some(Sought::Found(redirect))) => {
                 *sought = None;
@@ -150,7 +127,7 @@ impl Engine {
         } else {
             Err(Error::SYNTAX)
         };
-        answer(client, done.map(|()| Reply::Ok))
+        Ok(answer(client, done.map(|()| Reply::Ok)))
     }
 
     fn begin_tracking(
@@ -163,30 +140,30 @@ impl Engine {
         let tracking = &mut client.session.tracking;
         let mode = options.mode(tracking.mode())?;
         let mut prefixes = &options.prefixes[..];
-        if let Some(refused) = self.out.tracking.overlap(id, prefixes) {
+        if let Some(refused) = self.prefixes.overlap(id, prefixes) {
             return Err(refused);
         }
         if mode == TrackingMode::Prefixes && prefixes.is_empty() {
             prefixes = &[b""];
         }
         let bytes = tracking.bytes + prefixes.iter().map(|one| bytes_of(one)).sum::<usize>();
-        *tracking = Tracking::new(mode, options.spares_own, redirect);
+        *tracking = session::Tracking::new(mode, options.spares_own, redirect);
         tracking.bytes = bytes;
-        self.out.tracking.begin(id, prefixes);
+        self.prefixes.begin(id, prefixes);
         client.is_followed = true;
         Ok(())
     }
 
     /// A connection does not track any more, if it did.
-    pub(super) fn end_tracking(&mut self, client: &mut Client, id: u64) {
+    pub fn end_tracking(&mut self, client: &mut Client, id: u64) {
         if client.session.tracking.is_on() {
-            client.session.tracking = Tracking::default();
-            self.out.tracking.end(id);
+            client.session.tracking = session::Tracking::default();
+            self.end(id);
         }
     }
 
     /// The connection of this core with this `CLIENT ID`.
-    pub(super) fn seek(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
+    pub fn seek(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
         let mut found = None;
         clients.each(&mut |view| {
             if view.session.id == session {
@@ -199,6 +176,40 @@ impl Engine {
         });
         found
     }
+
+    /// `CLIENT TRACKINGINFO` of connection `id`.
+    pub fn info(&self, client: &Client, id: u64) -> Reply<'static> {
+        let prefixes = self.prefixes.of(id).into_iter().flatten();
+        Reply::Map(vec![
+            Reply::bulk(b"flags"),
+            Reply::Set(flags(&client.session.tracking)),
+            Reply::bulk(b"redirect"),
+            Reply::Int(client.session.tracking.redirected_to()),
+            Reply::bulk(b"prefixes"),
+            Reply::bulks(prefixes.map(|prefix| prefix.to_vec())),
+        ])
+    }
+
+    /// Whether `user` may read all keys with the prefixes of connection `id`.
+    pub fn is_permitted(&self, id: u64, user: &User) -> bool {
+        let mut prefixes = self.prefixes.of(id).into_iter().flatten();
+        prefixes.all(|prefix| may_read_from(user, prefix))
+    }
+}
+
+fn may_read_from(user: &User, prefix: &[u8]) -> bool {
+    let mut selectors = user.selectors().iter();
+    selectors.any(|one| one.may_read_from(prefix))
+}
+
+/// Whether a connection may get invalidations for every key with one of these prefixes; none stands for all keys.
+fn may_follow(client: &Client, prefixes: &[&[u8]]) -> bool {
+    let login = &client.session.login;
+    match (login.user().filter(|_| !login.is_free()), prefixes) {
+        (None, _) => true,
+        (Some(user), []) => may_read_from(user, b""),
+        (Some(user), prefixes) => prefixes.iter().all(|prefix| may_read_from(user, prefix)),
+    }
 }
 
 /// Bytes that a prefix takes in the tables of its core, about.
@@ -206,19 +217,11 @@ fn bytes_of(prefix: &[u8]) -> usize {
     prefix.len() + 200
 }
 
-/// Every core has said whether it has the connection that another one named, whose request comes again now.
-pub(super) fn found(gather: &Gather, clients: &mut impl Clients) {
-    let found = gather.answers.iter().find_map(|answer| match answer {
-        Answer::Client(found) => *found,
-        _ => None,
-    });
-    if let Some(client) = clients.client(gather.client) {
-        client.session.tracking.sought = Some(found.map_or(Sought::NotThere, Sought::Found));
-    }
-}
-
 /// `CLIENT CACHING YES|NO`
-fn except_next(tracking: &mut Tracking, args: Args<'_>) -> Result<(), Error> {
+///
+/// # Errors
+/// The tracking mode does not allow it.
+pub fn except_next(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
     let text = if !tracking.is_on() {
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
          mode enabled"
@@ -238,14 +241,14 @@ fn except_next(tracking: &mut Tracking, args: Args<'_>) -> Result<(), Error> {
 /// A request is through: what `CLIENT CACHING` has announced was for it. That holds for a transaction as a
 /// whole, and not for what the connection says of itself meanwhile.
 #[cold]
-pub(super) fn end_exception(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
+pub fn end_exception(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
     let is_own = spec.is_some_and(|spec| spec.name.starts_with("client|"));
     if flow != Flow::Wait && !is_own && client.session.transaction.is_none() {
         client.session.tracking.except_next(false);
     }
 }
 
-fn flags(tracking: &Tracking) -> Vec<Reply<'static>> {
+fn flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
     let mode = tracking.mode();
     let is_excepted = tracking.excepts_next();
     let names = [

@@ -1,11 +1,14 @@
-//! Room for what comes: the leader's shards look for keys that may go. Followers tell it what their
-//! clients read.
+//! Reclaims memory: expiry, eviction and defragmentation.
+//!
+//! The leader's shards choose the keys, and the log removes them. Followers report their clients' reads to the leader,
+//! for the LRU and LFU policies.
 
-use crate::command::{TOUCH, mutation};
+use crate::client::Commands;
+use crate::command::{EXPIRE, TOUCH, mutation};
 use crate::keyspace::Victims;
-use crate::limits::{DATABASES, HOLES_BYTES_MIN};
+use crate::limits::{DATABASES, EXPIRE_LOOKS, HOLES_BYTES_MIN};
 use crate::node::core::engine::Engine;
-use crate::node::core::message::{Message, Reads};
+use crate::node::core::message::Message;
 use crate::node::order::submission::nobodys;
 use crate::node::raft_status::Authority;
 use crate::rt::memory;
@@ -86,7 +89,9 @@ impl Engine {
     fn take_touches(&mut self) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let heard = cluster.map(|cluster| cluster.rpc.touches.take());
-        let mut reads: Vec<Reads> = (0..self.layout.cores).map(|_| Reads::default()).collect();
+        let mut reads: Vec<Commands> = (0..self.layout.cores)
+            .map(|_| Commands::default())
+            .collect();
         for commands in heard.unwrap_or_default() {
             let mut rest = &commands[..];
             while let Some(head) = mutation::head(rest) {
@@ -117,5 +122,46 @@ impl Engine {
         if let Some(raft) = &self.raft {
             raft.sequencer.add_victims(victims);
         }
+    }
+
+    /// Proposes the removal of keys that are past their expiry: one batch at a time, so that
+    /// requests and heartbeats have their turns in between, however many are due. Answers whether
+    /// there were any.
+    pub fn expire_turn(&mut self) -> bool {
+        let is_busy = self.eventual.is_on() && self.eventual().maintain();
+        self.expire_logged() | is_busy
+    }
+
+    fn expire_logged(&mut self) -> bool {
+        // The leader alone decides what is due, by its clock; of a server that is followed, that one does.
+        let may =
+            self.left.removals.are_due() && self.startup.is_serving && !self.catalog.follows();
+        if !may || !self.leads() || !self.has_room() || self.is_paused() {
+            return false;
+        }
+        let number = self.writes.number();
+        let (any, more) = self.propose_expired();
+        self.left.removals.proposed(any.then_some(number), more);
+        any || more
+    }
+
+    /// Puts the removal of keys that are past their expiry into the batch. Answers whether there
+    /// were any, and whether there may be more.
+    pub fn propose_expired(&mut self) -> (bool, bool) {
+        let Some(shard) = &mut self.shard else {
+            return (false, false);
+        };
+        let (mut looks, mut any) = (EXPIRE_LOOKS, false);
+        for db in 0..DATABASES {
+            let database = shard.keyspace_mut().db_mut(db);
+            for key in database.take_due(self.now_ms, &mut looks) {
+                any = true;
+                let key = key.bytes().unwrap_or_default();
+                self.writes.push(nobodys(self.core), false, |commands| {
+                    mutation::write_slices(commands, EXPIRE, slot_of(key), db as u8, &[key]);
+                });
+            }
+        }
+        (any, looks == 0)
     }
 }

@@ -4,25 +4,47 @@
 //! Keys that are there throughout are met exactly once; of those that come and go meanwhile, some.
 
 use crate::limits::SLOT_SCAN_KEYS;
-use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::Answer;
+use crate::shard::Shard;
 use crate::slot::slot_of;
 
-impl Engine {
+use super::outbox::Outboxes;
+use super::scatter_gather::{Answer, Gathers};
+
+/// A walk of this core's shard for another core, or for itself.
+pub(in crate::node) struct SlotScan {
+    /// Whom to answer, under which number.
+    pub from: usize,
+    pub number: u64,
+    pub db: u8,
+    pub slot: u16,
+    /// Keys wanted; `None`: only their count.
+    pub keys_max: Option<usize>,
+    /// Where to go on, in the table's order.
+    pub order: u64,
+    pub keys: Vec<Vec<u8>>,
+    pub count: usize,
+}
+
+impl Gathers {
     /// Goes on with the oldest walk under way, once a turn. Answers whether there was one to go
     /// on with.
-    pub fn slot_scan_turn(&mut self) -> bool {
-        let Some(scan) = self.gathers.scans.front_mut() else {
+    pub(in crate::node) fn scan_slot(
+        &mut self,
+        shard: Option<&Shard>,
+        now_ms: u64,
+        out: &mut Outboxes,
+    ) -> bool {
+        let Some(scan) = self.scans.front_mut() else {
             return false;
         };
-        let Some(shard) = &self.shard else {
+        let Some(shard) = shard else {
             return false;
         };
         // Lent keys come home first; what brings them wakes this core.
         if !shard.is_free() {
             return false;
         }
-        let (now_ms, wanted) = (self.now_ms, scan.keys_max.unwrap_or(usize::MAX));
+        let wanted = scan.keys_max.unwrap_or(usize::MAX);
         let (slot, keys, count) = (scan.slot, &mut scan.keys, &mut scan.count);
         let is_counted = scan.keys_max.is_none();
         let mut end = wanted == 0;
@@ -39,12 +61,12 @@ impl Engine {
             });
             end = scan.order == 0 || scan.count >= wanted;
         }
-        if end && let Some(scan) = self.gathers.scans.pop_front() {
+        if end && let Some(scan) = self.scans.pop_front() {
             let answer = match scan.keys_max {
                 None => Answer::Count(scan.count),
                 Some(_) => Answer::Keys(scan.keys),
             };
-            self.out.answer(scan.from, scan.number, answer);
+            out.answer(scan.from, scan.number, answer);
         }
         true
     }

@@ -1,0 +1,78 @@
+//! A client's request, and its encoding for the log or for another core.
+
+use crate::catalog::Catalog;
+use crate::command::mutation::Trailer;
+use crate::command::{Group, Spec, by_id, custom, mutation};
+use crate::resp::{Args, Error, Reply};
+use crate::shard::Caller;
+
+use super::Client;
+
+/// The client id of what the node writes itself, such as expiry. Its replies are discarded.
+pub const NOBODY: u64 = u64::MAX;
+
+/// A request with its command. `id` is its client's id in [`Clients`](super::Clients).
+#[derive(Clone, Copy)]
+pub struct Request<'r> {
+    pub id: u64,
+    pub spec: &'static Spec,
+    pub args: Args<'r>,
+}
+
+/// What the connection does after a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flow {
+    /// On to the next request.
+    Continue,
+    /// The request was not taken: it comes again once replies have come.
+    Wait,
+    /// Send what is to be sent, then close.
+    Close,
+}
+
+/// Commands for another core that bypass the log.
+#[derive(Default)]
+pub struct Commands {
+    pub callers: Vec<Caller>,
+    /// Encoded as mutations, one for each caller.
+    pub commands: Vec<u8>,
+}
+
+/// Replies at once.
+pub fn answer(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
+    client.reply(&reply.unwrap_or_else(Reply::Error));
+    Flow::Continue
+}
+
+/// Appends a command of a connection as the log has it. With one that calls others goes the connection's user,
+/// where that may not do everything.
+#[inline]
+pub fn write_command(
+    client: &Client,
+    catalog: &Catalog,
+    out: &mut Vec<u8>,
+    (command, slot, db): (u16, u16, u8),
+    args: Args<'_>,
+) {
+    let begin = out.len();
+    custom::write(out, command, slot, db, args);
+    if !client.session.login.is_free() {
+        bind(client, command, begin, out);
+    }
+    mutation::note_spelling(out, begin, args.get(0), catalog.version());
+    if let Some(counts) = client
+        .census
+        .as_ref()
+        .and_then(|census| census.counts.as_ref())
+    {
+        mutation::add_trailer(out, begin, Trailer::Census, counts);
+    }
+}
+
+#[cold]
+fn bind(client: &Client, command: u16, begin: usize, out: &mut Vec<u8>) {
+    let calls_others = by_id(command).is_some_and(|spec| spec.group == Group::Scripting);
+    if let Some(user) = client.session.login.user().filter(|_| calls_others) {
+        mutation::add_trailer(out, begin, Trailer::User, user.name());
+    }
+}

@@ -1,0 +1,252 @@
+//! One core's state of the eventual databases.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use crate::catalog::{Catalog, Change};
+use crate::client::Commands;
+use crate::clock;
+use crate::command::{Flags, Spec, refused_by_eventual};
+use crate::config::Config;
+use crate::keyspace::Keyspace;
+use crate::layout::Layout;
+use crate::metrics::Fields;
+use crate::resp::{Args, Error};
+use crate::rt::mesh::Outbox;
+use crate::shard::Shard;
+
+use super::host::Message;
+use super::replica::{Held, Replica};
+use super::stamp::Stamp;
+use super::sync::{Exchange, News};
+
+const LOADING: Error = Error::fixed(
+    "LOADING this node is waiting for the initial sync of its eventual databases from another node",
+);
+
+/// One core's part of the eventual databases.
+pub struct Eventual {
+    pub(super) core: usize,
+    pub(super) layout: Layout,
+    /// Of the replica's hash tables.
+    seed: u64,
+    /// Bit n is set if database n is eventual.
+    databases: u16,
+    /// On a core with a shard, while any database is eventual.
+    pub(super) replica: Option<Box<Replica>>,
+    /// On the Raft core of a cluster.
+    pub(super) sync: Option<Rc<Exchange>>,
+    pub(super) news: News,
+    /// Raft core: the last that was sent to the cores.
+    sent_news: Option<News>,
+    /// For the replicas of other cores, by core.
+    pub(super) outbox: Vec<Commands>,
+    /// Commands of other cores that have not run yet.
+    pub(super) inbox: VecDeque<Commands>,
+    /// When changes are sent next, on the steady clock.
+    pub(super) next_ms: u64,
+    /// This core is out of memory, and can evict nothing.
+    pub(super) is_full: bool,
+}
+
+/// An [`Eventual`] together with its core, for work that runs commands or changes keys.
+pub struct Runner<'r, H> {
+    pub state: &'r mut Eventual,
+    pub host: H,
+    pub catalog: &'r Catalog,
+    pub config: &'r Config,
+    /// The iteration's Unix time.
+    pub now_ms: u64,
+}
+
+impl Eventual {
+    /// The state of `core`, without any eventual database. `sync` is given on the Raft core of a cluster.
+    pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<Exchange>>) -> Eventual {
+        Eventual {
+            core,
+            layout,
+            seed,
+            databases: 0,
+            replica: None,
+            sync,
+            news: News::default(),
+            sent_news: None,
+            outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
+            inbox: VecDeque::new(),
+            next_ms: 0,
+            is_full: false,
+        }
+    }
+
+    /// Whether a database is eventual.
+    #[inline]
+    pub fn has(&self, db: u8) -> bool {
+        self.databases >> db & 1 != 0
+    }
+
+    /// Whether any is.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.databases != 0
+    }
+
+    /// Applies the catalog's `eventual-databases`.
+    pub fn follow(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
+        let databases = catalog.eventual_databases();
+        if databases == self.databases {
+            return;
+        }
+        if !self.is_on() {
+            // Until the Raft core says otherwise.
+            self.news.is_loading = true;
+        }
+        self.databases = databases;
+        self.sent_news = None;
+        if let Some(sync) = &self.sync {
+            sync.turn(self.is_on());
+        }
+        let Some(shard) = shard.filter(|_| self.is_on()) else {
+            self.replica = None;
+            return;
+        };
+        let new = || Replica::new((shard.id(), shard.shards()), self.seed).into();
+        let replica = self.replica.get_or_insert_with(new);
+        replica.declare(databases);
+        replica.follow(true, Stamp::default(), Stamp::default());
+        let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
+        for db in (0..16).filter(|db| self.has(*db) && has_keys(*db)) {
+            tracing::warn!(
+                "database {db} is eventual but still has replicated keys, which are hidden: remove it from \
+                 eventual-databases to access them"
+            );
+        }
+    }
+
+    /// Handles a message of core `from`.
+    pub fn receive(&mut self, from: usize, message: Message) {
+        match message {
+            Message::Commands(commands) => self.inbox.push_back(*commands),
+            Message::Changed(changed) => {
+                if let Some(sync) = &self.sync {
+                    sync.note_core(from, changed.forgotten, (changed.gone, changed.is_full));
+                    if !changed.records.is_empty() {
+                        sync.push(&changed.records.into());
+                    }
+                }
+            }
+            Message::News(news) => {
+                self.news = news;
+                if let Some(replica) = &mut self.replica {
+                    replica.follow(news.has_peers, news.forgotten, news.ground);
+                }
+            }
+        }
+    }
+
+    /// Raft core, about ten times a second: drives the sync, and tells the cores its state.
+    pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
+        if !self.is_on() || self.core != self.layout.raft_core {
+            return;
+        }
+        let news = self
+            .sync
+            .as_ref()
+            .map_or_else(News::default, Exchange::tick);
+        if self.sent_news.replace(news) != Some(news) {
+            (0..self.layout.cores).for_each(|core| out.send(core, Message::News(news)));
+        }
+    }
+
+    /// Sends this iteration's commands for other cores.
+    pub fn flush(&mut self, out: &mut impl Outbox<Message>) {
+        for (core, commands) in self.outbox.iter_mut().enumerate() {
+            if !commands.callers.is_empty() {
+                out.send(core, Message::Commands(std::mem::take(commands).into()));
+            }
+        }
+    }
+
+    /// Whether other cores' commands wait for [`Runner::run_inbox`].
+    #[inline]
+    pub fn has_commands(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    /// Whether other nodes' requests wait for [`Runner::serve_peers`].
+    #[inline]
+    pub fn has_peer_requests(&self) -> bool {
+        self.sync.as_ref().is_some_and(|sync| sync.has_questions())
+    }
+
+    /// In how many ms changes are sent next, if there may be some.
+    pub fn next_sync_ms(&self) -> Option<u64> {
+        let sends = self.replica.is_some() && self.news.has_peers;
+        sends.then(|| self.next_ms.saturating_sub(clock::steady_ms()))
+    }
+
+    /// The cluster's time; `now_ms` on a node without peers.
+    #[inline]
+    pub(super) fn now_ms(&self, now_ms: u64) -> u64 {
+        match self.news.has_peers {
+            true => clock::steady_ms().saturating_add_signed(self.news.offset),
+            false => now_ms,
+        }
+    }
+
+    /// Whether this node is out of memory, or another one that would have to take a write too.
+    #[inline]
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.is_full || self.news.is_full
+    }
+
+    /// Why a command cannot run in an eventual database now.
+    #[inline]
+    pub fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+        let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
+        refused_by_eventual(spec, args)
+            .or_else(|| self.news.is_loading.then_some(LOADING))
+            .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
+    }
+
+    /// The keys of a database, if it is eventual.
+    pub fn keyspace_of(&self, db: usize) -> Option<&Keyspace> {
+        let replica = self.replica.as_ref().filter(|_| self.has(db as u8));
+        replica.map(|replica| replica.keyspace())
+    }
+
+    /// The size of this core's part.
+    pub fn held(&self) -> Held {
+        self.replica
+            .as_ref()
+            .map(|one| one.held())
+            .unwrap_or_default()
+    }
+
+    /// Raft core: the `INFO` fields of the sync between nodes.
+    pub fn sync_fields(&self) -> Fields {
+        let sync = self.sync.as_ref().filter(|_| self.is_on());
+        sync.map_or(Vec::new(), |sync| sync.view())
+    }
+}
+
+/// The catalog change for a `CONFIG SET` that includes `eventual-databases`. `used` are the databases with keys.
+///
+/// # Errors
+/// A setting is invalid, or a database with keys would change its kind.
+pub fn declare(
+    catalog: &Catalog,
+    settings: &[(String, String)],
+    mut used: impl Iterator<Item = usize>,
+) -> Result<Change, Error> {
+    let change = Change::of_settings(settings);
+    let mut next = catalog.clone();
+    let made = next.make(change.clone());
+    made.map_err(|why| Error::new(format!("ERR {why}")))?;
+    match used.find(|db| next.is_eventual(*db) != catalog.is_eventual(*db)) {
+        Some(db) => Err(Error::new(format!(
+            "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - database {db} has \
+             keys: move them or FLUSHDB first"
+        ))),
+        None => Ok(change),
+    }
+}

@@ -1,0 +1,138 @@
+//! What eventual databases need of the core that they run on, and what they send to other cores.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+
+use crate::client::{Commands, Request};
+use crate::command::{Combine, Listener, Rng, Spec, combined};
+use crate::keyspace::Change;
+use crate::metrics::Timing;
+use crate::resp::{Args, Reply};
+use crate::rt::mesh::Outbox;
+use crate::session::Session;
+use crate::shard::Caller;
+
+use super::merging::Asked;
+use super::stamp::Stamp;
+use super::sync::News;
+
+/// The core's services: metrics, notifications, tracking and scatter-gather.
+pub trait Host: Listener + Outbox<Message> {
+    /// The changes that follow are made by `caller`.
+    fn act_for(&mut self, caller: &Caller);
+
+    /// Reports changes that no command on this node has made.
+    fn notify(&mut self, changes: &[Change]);
+
+    /// Counts a command. Returns its duration in microseconds, if it was timed.
+    fn ran(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        caller: &Caller,
+        timing: Timing,
+        error: Option<&str>,
+    ) -> Option<u64>;
+
+    /// Adds a command of a client of this core to the slow log, if it took long enough.
+    fn log_slow(&mut self, request: Request<'_>, us: Option<u64>, session: &Session);
+
+    /// The same for a client of another core.
+    fn log_slow_of(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
+
+    /// Asks cores, and gives `own` and their answers to `join`. Its reply goes to this client and place.
+    fn scatter(
+        &mut self,
+        to: (u64, u32),
+        join: Join,
+        own: Option<Answer>,
+        questions: Vec<(usize, Question)>,
+    );
+
+    /// The node's memory use, given the size of this core's eventual databases.
+    fn used_bytes(&self, eventual_bytes: impl FnOnce() -> usize) -> u64;
+}
+
+/// Traffic of eventual databases between two cores.
+pub enum Message {
+    /// For the receiver's replica.
+    Commands(Box<Commands>),
+    /// To the Raft core: changes for the other nodes.
+    Changed(Box<Changed>),
+    /// From the Raft core: the state of the sync between nodes.
+    News(News),
+}
+
+/// A core's changes, and its state.
+pub struct Changed {
+    pub(super) records: Vec<u8>,
+    /// Tombstones up to here are collected; `gone` remain.
+    pub(super) forgotten: Stamp,
+    pub(super) gone: usize,
+    /// The core is out of memory.
+    pub(super) is_full: bool,
+}
+
+/// A question to one core's replica.
+#[derive(Debug, Clone)]
+pub enum Question {
+    /// Its part of a command, encoded as a mutation.
+    Part(Vec<u8>, Caller),
+    /// A request of another node.
+    Peer(Asked),
+}
+
+/// The answer to a [`Question`].
+#[derive(Debug)]
+pub enum Answer {
+    /// With the core that answers.
+    Part(usize, Reply<'static>),
+    Peer(Vec<u8>),
+}
+
+/// Takes each core's answer to another node.
+type PeerSender = oneshot::Sender<Vec<Vec<u8>>>;
+
+/// How the answers of several cores become one.
+#[derive(Debug, Clone)]
+pub enum Join {
+    Combined(Combine),
+    /// `MGET`: the core of each key, in key order.
+    ByKey(Vec<usize>),
+    Peer(Rc<RefCell<Option<PeerSender>>>),
+}
+
+impl Join {
+    /// The client's reply. Answers for another node are sent instead, and the reply is null.
+    pub fn finish(&self, answers: impl Iterator<Item = Answer>) -> Reply<'static> {
+        let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
+        for answer in answers {
+            match answer {
+                Answer::Part(core, reply) => parts.push((core, reply)),
+                Answer::Peer(bytes) => for_peer.push(bytes),
+            }
+        }
+        match self {
+            Join::Combined(combine) => {
+                let parts = parts.into_iter().map(|(_, reply)| reply);
+                combined(*combine, parts.collect(), &mut Rng::new(rand::random()))
+            }
+            Join::ByKey(cores) => {
+                let next = |core: &usize| match parts.iter_mut().find(|(one, _)| one == core) {
+                    Some((_, Reply::Array(values))) if !values.is_empty() => values.remove(0),
+                    _ => Reply::Null,
+                };
+                Reply::Array(cores.iter().map(next).collect())
+            }
+            Join::Peer(sender) => {
+                if let Some(sender) = sender.take() {
+                    // The other node may have timed out.
+                    let _ = sender.send(for_peer);
+                }
+                Reply::Null
+            }
+        }
+    }
+}

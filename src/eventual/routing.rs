@@ -1,0 +1,371 @@
+//! Runs a client's command on the core that has its keys, without the log.
+//!
+//! A command on the keys of several cores is scattered, and the client gets one reply.
+
+use crate::client::{Client, Commands, Flow, NOBODY, Request, write_command};
+use crate::command::{
+    Combine, Route, Spec, by_id, by_name, cursor_shard, mutation, user_or_nobody,
+};
+use crate::resp::{Args, Error, Protocol, Reply, Span, parse_int};
+use crate::shard::Caller;
+use crate::slot::{shard_of, slot_of};
+
+use super::databases::Runner;
+use super::host::{Answer, Host, Join, Question};
+use super::replica;
+use super::stamp::Stamp;
+
+/// Which cores have the keys of a command.
+enum Target {
+    Core(usize),
+    /// Each shard is to do its part.
+    All,
+    /// By the shard of each key.
+    Some(Vec<usize>),
+    CrossSlot,
+}
+
+const CROSS_SLOT: Error = Error::fixed(
+    "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts and MSETNX need \
+     that",
+);
+
+pub const NO_WATCH: Error = Error::fixed(
+    "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
+     with a log",
+);
+
+pub const NO_LEVEL: Error = Error::fixed(
+    "ERR WITH DURABILITY is refused in an eventual database: a write waits for no other node. Use a database \
+     with a log",
+);
+
+/// Commands that do for each key what they do for one.
+const BY_KEY: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
+
+impl<H: Host> Runner<'_, H> {
+    /// Runs or forwards a command that [`Eventual::refusal`](super::Eventual::refusal) has let through.
+    ///
+    /// # Errors
+    /// The command cannot be split across cores.
+    #[inline]
+    pub fn execute(&mut self, client: &mut Client, request: Request<'_>) -> Result<Flow, Error> {
+        let Request { spec, args, .. } = request;
+        match self.target(spec, args) {
+            Target::Core(core) if core == self.state.core => self.run_here(client, request),
+            Target::Core(_) if !client.reads.has_room() => return Ok(Flow::Wait),
+            Target::Core(core) => self.forward(client, request, core),
+            Target::CrossSlot => return Err(CROSS_SLOT),
+            _ if client.has_remote() => return Ok(Flow::Wait),
+            several => {
+                // Only this core's part is timed.
+                let timing = self.host.begin(spec, args);
+                let scattered = match several {
+                    Target::Some(cores) => self.scatter_by_key(client, request, cores),
+                    _ => self.scatter_to_all(client, request),
+                };
+                let us = timing.end().map(|(ns, _)| ns / 1000);
+                self.host.log_slow(request, us, &client.session);
+                scattered?;
+            }
+        }
+        Ok(Flow::Continue)
+    }
+
+    #[inline]
+    fn target(&self, spec: &Spec, args: Args<'_>) -> Target {
+        let layout = self.state.layout;
+        let shards = layout.shards;
+        let core_of = |slot: u16| layout.core_of(shard_of(slot, shards));
+        if spec.is_single_key() {
+            return Target::Core(match shards {
+                1 => layout.core_of(0),
+                _ => core_of(slot_of(args.get(1))),
+            });
+        }
+        if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
+            return match combine {
+                Combine::Cursor => {
+                    let cursor = args.at(1).and_then(parse_int).unwrap_or(0);
+                    Target::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
+                }
+                _ if shards == 1 => Target::Core(layout.core_of(0)),
+                _ => Target::All,
+            };
+        }
+        let mut slots = Vec::new();
+        spec.each_key(args, |at| slots.push(slot_of(args.get(at))));
+        let Some(first) = slots.first().copied() else {
+            return Target::Core(layout.core_of(0));
+        };
+        if slots.iter().all(|slot| *slot == first) {
+            return Target::Core(core_of(first));
+        }
+        match BY_KEY.contains(&spec.name) {
+            true if shards == 1 => Target::Core(layout.core_of(0)),
+            true => {
+                let cores: Vec<usize> = slots.into_iter().map(core_of).collect();
+                match cores.iter().all(|core| *core == cores[0]) {
+                    true => Target::Core(cores[0]),
+                    false => Target::Some(cores),
+                }
+            }
+            false => Target::CrossSlot,
+        }
+    }
+
+    /// Runs a command on this core's replica.
+    #[inline]
+    fn run_here(&mut self, client: &mut Client, request: Request<'_>) {
+        let Request { id, spec, args } = request;
+        let (caller, login) = (self.caller(client, id, 0), &client.session.login);
+        let command = replica::Request {
+            spec,
+            db: client.session.db,
+            args,
+            now_ms: self.state.now_ms(self.now_ms),
+            resp3: client.session.protocol == Protocol::Resp3,
+            user: login.user().filter(|_| !login.is_free()).cloned(),
+            is_memory_full: self.state.is_out_of_memory(),
+        };
+        let Some(replica) = &mut self.state.replica else {
+            return;
+        };
+        let (timing, mut error) = (self.host.begin(spec, args), None);
+        self.host.act_for(&caller);
+        replica.run(command, self.catalog, &mut self.host, |_, reply| {
+            if let Reply::Error(said) = reply {
+                error = Some(said.0.clone());
+            }
+            client.reply(reply);
+        });
+        let us = self.host.ran(spec, args, &caller, timing, error.as_deref());
+        self.host.log_slow(request, us, &client.session);
+    }
+
+    fn caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
+        Caller {
+            client: id,
+            seq,
+            core: Caller::core(self.state.core, client.session.tracking.remembers()),
+            read: true,
+            ordered: false,
+            protocol: client.session.protocol,
+        }
+    }
+
+    /// Queues a command for another core.
+    fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
+        client.reads.begin();
+        let seq = client.await_remote();
+        let caller = self.caller(client, request.id, seq);
+        let out = &mut self.state.outbox[core];
+        let command = (request.spec.id, mutation::MANY, client.session.db);
+        write_command(
+            client,
+            self.catalog,
+            &mut out.commands,
+            command,
+            request.args,
+        );
+        out.callers.push(caller);
+    }
+
+    /// Runs the commands of other cores until `is_out_of_time`, at least one. The rest stays for the next iteration.
+    pub fn run_inbox(
+        &mut self,
+        is_out_of_time: impl Fn(&H) -> bool,
+        mut reply: impl FnMut(&mut H, &Caller, &Reply<'_>),
+    ) {
+        while let Some(batch) = self.state.inbox.pop_front() {
+            let mut commands = &batch.commands[..];
+            for (at, caller) in batch.callers.iter().enumerate() {
+                if at > 0 && is_out_of_time(&self.host) {
+                    return self.state.inbox.push_front(Commands {
+                        callers: batch.callers[at..].to_vec(),
+                        commands: commands.to_vec(),
+                    });
+                }
+                let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
+                let (command, rest) = commands.split_at(length);
+                commands = rest;
+                let said = self.run_encoded(command, caller, true);
+                reply(&mut self.host, caller, &said);
+            }
+        }
+    }
+
+    /// Answers a question that a core has scattered.
+    pub fn answer(&mut self, question: &Question) -> Answer {
+        match question {
+            Question::Part(command, caller) => {
+                Answer::Part(self.state.core, self.run_encoded(command, caller, false))
+            }
+            Question::Peer(asked) => Answer::Peer(self.answer_peer(asked)),
+        }
+    }
+
+    /// Runs a mutation on this core's replica. `is_whole`: no other core has a part of the command.
+    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_whole: bool) -> Reply<'static> {
+        let mut spans = Vec::new();
+        let found = mutation::head(command).and_then(|head| {
+            let args = mutation::args(command, head, &mut spans)?;
+            Some((head, by_id(head.id)?, args))
+        });
+        let now_ms = self.state.now_ms(self.now_ms);
+        let is_memory_full = self.state.is_out_of_memory();
+        let (Some((head, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
+            return Reply::Error(Error::fixed("ERR this core has no part of the database"));
+        };
+        let floor = floor_in(spec, args);
+        let args = if floor.is_some() { no_args() } else { args };
+        let request = replica::Request {
+            spec,
+            db: head.db,
+            args,
+            now_ms,
+            resp3: caller.protocol == Protocol::Resp3,
+            user: mutation::user(command, head).map(|name| user_or_nobody(self.catalog, name)),
+            is_memory_full,
+        };
+        let (timing, mut said) = (self.host.begin(spec, args), Reply::Null);
+        self.host.act_for(caller);
+        let answer = |_: &mut H, reply: &Reply<'_>| said = reply.clone().into_owned();
+        match floor {
+            Some(floor) => replica.empty(request, floor, self.catalog, &mut self.host, answer),
+            None => replica.run(request, self.catalog, &mut self.host, answer),
+        }
+        let error = match &said {
+            Reply::Error(error) => Some(&*error.0),
+            _ => None,
+        };
+        let us = self.host.ran(spec, args, caller, timing, error);
+        self.host
+            .log_slow_of(spec, args, us.filter(|_| is_whole), caller);
+        said
+    }
+
+    /// Has every shard run a command without keys.
+    fn scatter_to_all(&mut self, client: &mut Client, request: Request<'_>) -> Result<(), Error> {
+        let Request { id, spec, args } = request;
+        let (Route::ReadAll(combine) | Route::WriteAll(combine)) = spec.route else {
+            return Ok(());
+        };
+        let mut command = Vec::new();
+        if spec.writes() {
+            let is_known = args.len() == 1 || args.is(1, "async") || args.is(1, "sync");
+            if !is_known || args.len() > 2 {
+                return Err(Error::SYNTAX);
+            }
+            command = self.flush_command(spec, client.session.db);
+        } else {
+            let place = (spec.id, mutation::MANY, client.session.db);
+            write_command(client, self.catalog, &mut command, place, args);
+        }
+        let layout = self.state.layout;
+        let parts = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
+        self.scatter(client, id, Join::Combined(combine), parts.collect());
+        Ok(())
+    }
+
+    /// Splits a command by the `cores` of its keys.
+    fn scatter_by_key(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        cores: Vec<usize>,
+    ) -> Result<(), Error> {
+        let Request { id, spec, args } = request;
+        let step = if spec.name == "mset" { 2 } else { 1 };
+        if !(args.len() - 1).is_multiple_of(step) {
+            return Err(Error::arity(spec.name));
+        }
+        let mut asked = cores.clone();
+        asked.sort_unstable();
+        asked.dedup();
+        let part = |core: &usize| {
+            let keys = cores.iter().enumerate().filter(|(_, one)| *one == core);
+            let words = keys.flat_map(|(at, _)| args.iter_from(1 + at * step).take(step));
+            let words: Vec<&[u8]> = words.collect();
+            let mut command = Vec::new();
+            let db = client.session.db;
+            mutation::write_slices(&mut command, spec.id, mutation::MANY, db, &words);
+            (*core, command)
+        };
+        let parts = asked.iter().map(part).collect();
+        let join = match spec.name {
+            "mget" => Join::ByKey(cores),
+            "mset" => Join::Combined(Combine::First),
+            _ => Join::Combined(Combine::Sum),
+        };
+        self.scatter(client, id, join, parts);
+        Ok(())
+    }
+
+    /// Sends two or more cores their parts. This core's runs at once, so that the client's next command follows it.
+    fn scatter(&mut self, client: &mut Client, id: u64, join: Join, parts: Vec<(usize, Vec<u8>)>) {
+        let seq = client.await_remote();
+        let caller = self.caller(client, id, seq);
+        let (mut own, mut questions) = (None, Vec::new());
+        for (core, command) in parts {
+            let question = Question::Part(command, caller);
+            match core == self.state.core {
+                true => own = Some(question),
+                false => questions.push((core, question)),
+            }
+        }
+        let own = own.map(|question| self.answer(&question));
+        self.host.scatter((id, seq), join, own, questions);
+    }
+
+    /// `FLUSHDB` for every shard, with the stamp up to which it goes: one for all.
+    fn flush_command(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
+        let now_ms = self.state.now_ms(self.now_ms);
+        let floor = match &self.state.replica {
+            Some(replica) => replica.floor_at(db, now_ms),
+            None => Stamp::at(now_ms).last_of_ms(),
+        };
+        let (mut command, floor) = (Vec::new(), floor.0.to_le_bytes());
+        mutation::write_slices(&mut command, flushdb.id, mutation::MANY, db, &[&floor]);
+        command
+    }
+
+    /// `FLUSHALL`: has every shard flush the eventual databases. The log flushes the others.
+    pub fn flush_all(&mut self) {
+        let Some(flushdb) = by_name(b"flushdb") else {
+            return;
+        };
+        let caller = Caller {
+            client: NOBODY,
+            seq: 0,
+            core: Caller::core(self.state.core, false),
+            read: false,
+            ordered: false,
+            protocol: Protocol::Resp2,
+        };
+        let layout = self.state.layout;
+        for db in (0..16).filter(|db| self.state.has(*db)) {
+            let question = Question::Part(self.flush_command(flushdb, db), caller);
+            let questions =
+                (0..layout.shards).map(|shard| (layout.core_of(shard), question.clone()));
+            let join = Join::Combined(Combine::First);
+            self.host
+                .scatter((NOBODY, 0), join, None, questions.collect());
+        }
+    }
+}
+
+/// Up to where a share of `FLUSHDB` goes.
+fn floor_in(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
+    if spec.has_keys() || spec.name != "flushdb" {
+        return None;
+    }
+    let floor = args.at(1)?.try_into().ok()?;
+    Some(Stamp(u64::from_le_bytes(floor)))
+}
+
+/// Arguments of a command that nobody sent.
+pub fn no_args() -> Args<'static> {
+    static NAME: [Span; 1] = [Span { start: 0, end: 0 }];
+    Args::new(b"", &NAME)
+}

@@ -1,0 +1,174 @@
+//! Connects requests to pub/sub, tracking, eventual databases and `PSYNC`. Each of those owns its state; what is here
+//! is what they need of the node: error accounting, the log, and scatter-gather.
+
+use crate::client::{Client, Flow, Request, answer};
+use crate::command::{brings_new, runs_script};
+use crate::node::core::engine::Engine;
+use crate::node::core::scatter_gather::{Purpose, Question, each};
+use crate::psync::{self, Pipe, SyncRequest};
+use crate::pubsub::{Kind, Query, Scripts};
+use crate::resp::Reply;
+use crate::tracking::except_next;
+
+use super::functions::{Function, Functions};
+
+pub(super) const FUNCTIONS: Functions = &[
+    ("subscribe", |engine, client, request| {
+        subscribe(engine, client, request, Kind::Channel)
+    }),
+    ("psubscribe", |engine, client, request| {
+        subscribe(engine, client, request, Kind::Pattern)
+    }),
+    ("ssubscribe", |engine, client, request| {
+        subscribe(engine, client, request, Kind::Shard)
+    }),
+    ("unsubscribe", |engine, client, request| {
+        engine
+            .out
+            .pubsub
+            .unsubscribe(client, request, Kind::Channel)
+    }),
+    ("punsubscribe", |engine, client, request| {
+        engine
+            .out
+            .pubsub
+            .unsubscribe(client, request, Kind::Pattern)
+    }),
+    ("sunsubscribe", |engine, client, request| {
+        engine.out.pubsub.unsubscribe(client, request, Kind::Shard)
+    }),
+    ("publish", PUBLISH),
+    ("spublish", PUBLISH),
+    ("pubsub|channels", pubsub),
+    ("pubsub|shardchannels", pubsub),
+    ("pubsub|numsub", pubsub),
+    ("pubsub|shardnumsub", pubsub),
+    ("pubsub|numpat", pubsub),
+    ("client|tracking", tracking),
+    ("client|caching", |_, client, request| {
+        let excepted = except_next(&mut client.session.tracking, request.args);
+        answer(client, excepted.map(|()| Reply::Ok))
+    }),
+    ("client|getredir", |_, client, _| {
+        let session = client.session.tracking.redirected_to();
+        answer(client, Ok(Reply::Int(session)))
+    }),
+    ("client|trackinginfo", |engine, client, request| {
+        let info = engine.out.tracking.info(client, request.id);
+        answer(client, Ok(info))
+    }),
+    ("replconf", |engine, client, request| {
+        let (replica, node) = (client.replica.as_ref(), (&*engine.catalog, engine.now_ms));
+        let reply = psync::replconf(&mut client.session, replica, request.args, node);
+        reply.map_or(Flow::Continue, |reply| answer(client, reply))
+    }),
+    ("psync", sync),
+    ("sync", sync),
+];
+
+const PUBLISH: Function =
+    |engine, client, request| engine.out.pubsub.publish_request(client, request);
+
+fn subscribe(engine: &mut Engine, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
+    let flow = engine.out.pubsub.subscribe(client, request, kind);
+    flow.unwrap_or_else(|error| engine.refuse(client, error))
+}
+
+/// `PUBSUB ..`: asks every core, and the other nodes.
+fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let query = match Query::of(request) {
+        Ok(query) => query,
+        Err(error) => return engine.refuse(client, error),
+    };
+    let to = (request.id, client.await_remote());
+    let peers = engine.stand.has_peers().then_some(engine.layout.raft_core);
+    let questions = audience(0..engine.layout.cores, peers, query.clone());
+    engine.gathers.scatter(
+        &mut engine.out.mail,
+        to,
+        Purpose::Audience(query),
+        questions,
+    );
+    Flow::Continue
+}
+
+/// `query` for `cores`, and through the core `peers` for the other nodes.
+fn audience(
+    cores: impl IntoIterator<Item = usize>,
+    peers: Option<usize>,
+    query: Query,
+) -> impl Iterator<Item = (usize, Question)> {
+    each(cores, Question::Audience(query.clone()))
+        .chain(each(peers, Question::PeersAudience(query)))
+}
+
+/// `CLIENT TRACKING ..`
+fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let out = &mut engine.out;
+    let flow = out.tracking.configure(client, request, |session| {
+        let questions = each(0..engine.layout.cores, Question::Seek(session));
+        engine
+            .gathers
+            .scatter(&mut out.mail, (request.id, 0), Purpose::Seek, questions);
+    });
+    flow.unwrap_or_else(|error| engine.refuse(client, error))
+}
+
+/// `SYNC`, `PSYNC id offset`
+fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let Request { id, spec, args } = request;
+    if !client.is_idle() {
+        return Flow::Wait;
+    }
+    match SyncRequest::of(
+        spec.name == "psync",
+        args,
+        &client.session,
+        (engine.core, id),
+    ) {
+        Ok(sync) => engine.ask_raft(client, id, Question::Sync(sync), Purpose::Sync),
+        Err(error) => answer(client, Err(error)),
+    }
+}
+
+impl Engine {
+    /// A command of a connection whose database is eventual.
+    #[inline(never)]
+    pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { spec, args, .. } = request;
+        self.free_ms = self.now_ms;
+        if let Some(error) = self.eventual.refusal(spec, args) {
+            return self.refuse(client, error);
+        }
+        if runs_script(spec) && brings_new(&self.catalog, spec, args) && self.has_quorum() {
+            self.keep_script(spec, args);
+        }
+        let flow = self.eventual().execute(client, request);
+        flow.unwrap_or_else(|error| self.refuse(client, error))
+    }
+
+    /// Has the subscribers counted that `scripts` may publish to. False while the request has to wait for that.
+    pub(super) fn take_census(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        scripts: Scripts<'_>,
+    ) -> bool {
+        let (out, has_peers) = (&mut self.out, self.stand.has_peers());
+        let node = (&*self.catalog, has_peers);
+        out.pubsub
+            .take_census(client, scripts, node, |query, cores| {
+                let questions = audience(cores, has_peers.then_some(self.layout.raft_core), query);
+                self.gathers
+                    .scatter(&mut out.mail, (id, 0), Purpose::Census, questions)
+            })
+    }
+
+    /// Raft core: writes a checkpoint, and gives it as an RDB file for a scheduled backup.
+    pub fn back_up(&self, give: impl FnOnce(Result<Pipe, String>) + 'static) {
+        match &self.raft {
+            Some(raft) => psync::back_up(raft, &self.catalog, give),
+            None => give(Err("this is not the Raft core".into())),
+        }
+    }
+}

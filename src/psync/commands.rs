@@ -1,0 +1,197 @@
+//! `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and the replicas' lines in `INFO`.
+
+use crate::catalog::Catalog;
+use crate::metrics::Fields;
+use crate::rdb::Receiver;
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
+
+use super::stream::{Asked, Replica, ReplicaView};
+
+/// Length of the mark that ends a snapshot.
+const MARK_BYTES: usize = 40;
+
+const NEEDS_MARK: Error = Error::fixed(
+    "ERR send REPLCONF capa eof first: the snapshot is streamed, and its length is not known in advance",
+);
+
+/// A `SYNC` or `PSYNC`, for the Raft core.
+#[derive(Debug, Clone)]
+pub struct SyncRequest {
+    pub(super) mark: Vec<u8>,
+    pub(super) wanted: Wanted,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Wanted {
+    /// One snapshot, as for `redis-cli --rdb` and `quorate export`.
+    Snapshot(Receiver),
+    /// The command stream, after a snapshot unless a partial resync is possible.
+    Stream(Asked),
+}
+
+impl SyncRequest {
+    /// Parses `SYNC`, or `PSYNC id offset`, of the connection with this core and id.
+    ///
+    /// # Errors
+    /// The offset is no integer, or the connection cannot take a snapshot of unknown length.
+    pub fn of(
+        is_psync: bool,
+        args: Args<'_>,
+        session: &Session,
+        connection: (usize, u64),
+    ) -> Result<SyncRequest, Error> {
+        let mut onward = None;
+        if is_psync {
+            let offset = parse_int(args.get(2)).filter(|_| args.len() == 3);
+            let offset = u64::try_from(offset.ok_or(Error::NOT_INTEGER)?).ok();
+            onward = offset.map(|offset| (String::from_utf8_lossy(args.get(1)).into(), offset));
+        }
+        let said = session.replication;
+        if !said.takes_mark {
+            return Err(NEEDS_MARK);
+        }
+        let host = session
+            .address
+            .rsplit_once(':')
+            .map_or("", |(host, _)| host);
+        let wanted = match is_psync || said.port.is_some() {
+            false => Wanted::Snapshot(announced(said).unwrap_or(Receiver::Lossless)),
+            true => Wanted::Stream(Asked {
+                knows_offsets: is_psync,
+                onward,
+                address: host.trim_matches(['[', ']']).into(),
+                port: said.port.unwrap_or(0),
+                receiver: announced(said).unwrap_or(Receiver::UnknownRedis),
+                connection,
+            }),
+        };
+        let mark = new_mark();
+        Ok(SyncRequest { mark, wanted })
+    }
+}
+
+/// `REPLCONF option value ..` of a connection, which is `replica` once it follows. `ACK` has no reply.
+pub fn replconf(
+    session: &mut Session,
+    replica: Option<&Replica>,
+    args: Args<'_>,
+    (catalog, now_ms): (&Catalog, u64),
+) -> Option<Result<Reply<'static>, Error>> {
+    if args.len().is_multiple_of(2) {
+        return Some(Err(Error::SYNTAX));
+    }
+    let mut asked = session.replication;
+    for at in (1..args.len()).step_by(2) {
+        if args.is(at, "ack") {
+            if let Some(replica) = replica {
+                // Who came by SYNC counts no offsets, and says -1.
+                let offset = parse_int(args.get(at + 1)).and_then(|one| u64::try_from(one).ok());
+                replica.acknowledge(offset.unwrap_or(0), now_ms);
+            }
+            // Nobody waits for an answer to that.
+            return None;
+        } else if args.is(at, "listening-port") {
+            let port = parse_int(args.get(at + 1)).and_then(|port| u16::try_from(port).ok());
+            match port {
+                Some(_) => asked.port = port,
+                None => return Some(Err(Error::NOT_INTEGER)),
+            }
+        } else if args.is(at, "capa") {
+            asked.takes_mark |= args.is(at + 1, "eof");
+            asked.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
+            asked.is_quorate |= args.is(at + 1, "quorate");
+        } else if args.is(at, "version") {
+            if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
+                asked.valkey_rdb_version = Some(version);
+            }
+        } else if args.is(at, EVENTUAL_DATABASES_QUERY) {
+            let mut settings = catalog.settings();
+            let found = settings.find(|(name, _)| *name == "eventual-databases");
+            let databases = found.map_or(Vec::new(), |(_, value)| value.into_bytes());
+            return Some(Ok(Reply::bulk_owned(databases)));
+        }
+    }
+    session.replication = asked;
+    Some(Ok(Reply::Ok))
+}
+
+/// The server that a connection has identified itself as. Redis announces no version, only capabilities.
+fn announced(said: Replication) -> Option<Receiver> {
+    if said.is_quorate {
+        return Some(Receiver::Lossless);
+    }
+    let valkey = said.valkey_rdb_version.map(Receiver::Valkey);
+    valkey.or(said.is_redis_8.then_some(Receiver::REDIS_8))
+}
+
+fn new_mark() -> Vec<u8> {
+    let digits = || format!("{:020}", rand::random::<u64>());
+    let mark = (digits() + &digits()).into_bytes();
+    debug_assert!(mark.len() == MARK_BYTES);
+    mark
+}
+
+/// Puts replicas of Redis behind the members in the fields of `INFO replication`. Their offsets are log indexes too.
+pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
+    let found = fields
+        .iter()
+        .position(|field| field.0 == "connected_slaves");
+    let Some(at) = found else {
+        return;
+    };
+    let members = fields[at].1.parse().unwrap_or(0);
+    let own = fields.iter().find(|field| field.0 == "master_repl_offset");
+    let own = own.map_or(String::new(), |field| field.1.clone());
+    fields[at].1 = (members + replicas.len()).to_string();
+    let lines = replicas.iter().enumerate().map(|(number, one)| {
+        let mut line = format!(
+            "ip={},port={},state={},offset={},lag={}",
+            one.address,
+            one.port,
+            one.state,
+            one.index.map_or(own.clone(), |index| index.to_string()),
+            one.silent_ms / 1000
+        );
+        if one.omitted > 0 {
+            line.push_str(&format!(",omitted={}", one.omitted));
+        }
+        (format!("slave{}", members + number), line)
+    });
+    let behind = at + 1 + members;
+    fields.splice(behind..behind, lines.collect::<Vec<_>>());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_stand_behind_the_members() {
+        let field = |name: &str, value: &str| (name.to_string(), value.to_string());
+        let mut fields = vec![
+            field("role", "master"),
+            field("connected_slaves", "1"),
+            field("slave0", "a member"),
+            field("master_repl_offset", "9"),
+        ];
+        let replica = ReplicaView {
+            address: "10.0.0.1".into(),
+            port: 6380,
+            state: "online",
+            index: Some(8),
+            silent_ms: 1500,
+            omitted: 0,
+        };
+        let complete = ReplicaView {
+            index: None,
+            ..replica.clone()
+        };
+        put_replicas(&mut fields, &[replica, complete]);
+        assert_eq!(fields[1], field("connected_slaves", "3"));
+        let line = "ip=10.0.0.1,port=6380,state=online,offset=8,lag=1";
+        assert_eq!(fields[3], field("slave1", line));
+        assert!(fields[4].1.contains("offset=9,"));
+        assert_eq!(fields.len(), 6);
+    }
+}

@@ -1,0 +1,238 @@
+//! One core's part in serving replicas: its shard's changes go to the Raft core, which starts syncs and feeds the streams.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::catalog::Catalog;
+use crate::checkpoint::Store;
+use crate::config::Config;
+use crate::rdb::Receiver;
+use crate::resp::Error;
+use crate::rt::{self, mesh::Outbox};
+use crate::shard::Shard;
+
+use super::commands::{SyncRequest, Wanted};
+use super::full_sync::{Destination, Snapshot, check_complete};
+use super::merge::Part;
+use super::pipe::{Pipe, PipeWriter};
+use super::stream::{Replica, ReplicaView};
+use super::{HasReplicas, Replicas, Waiting};
+
+/// How often a newline is sent while a snapshot is prepared.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
+
+/// Replication traffic between two cores.
+pub enum Message {
+    /// To the Raft core: the commands for what the sender's shard has changed.
+    Part(Box<Part>),
+    /// The stream has more for this connection of the receiver's.
+    HasMore(u64),
+}
+
+/// Where snapshots come from: the Raft core.
+pub trait Checkpoints {
+    fn is_witness(&self) -> bool;
+
+    fn store(&self) -> Arc<Store>;
+
+    /// Calls `done` once a checkpoint that begins after this call is complete.
+    fn save(&self, done: impl FnOnce(Result<(), String>) + 'static);
+}
+
+/// What a connection is sent after `SYNC` or `PSYNC`: a snapshot, then the command stream. Either may be missing.
+#[derive(Debug)]
+pub struct Started {
+    pub snapshot: Option<Pipe>,
+    pub replica: Option<Replica>,
+}
+
+impl Started {
+    /// What precedes both. A snapshot brings its own header.
+    pub fn head(&self) -> String {
+        match (&self.snapshot, &self.replica) {
+            (None, Some(replica)) => format!("+CONTINUE {}\r\n", replica.stream_id()),
+            _ => String::new(),
+        }
+    }
+}
+
+/// One core's state as a primary of Redis replicas.
+pub struct Primary {
+    has_replicas: HasReplicas,
+    raft_core: usize,
+    /// The log index up to which the Raft core has this shard's changes.
+    sent_upto: Option<u64>,
+    /// On the Raft core.
+    replicas: Option<Rc<Replicas>>,
+}
+
+impl Primary {
+    pub fn new(
+        has_replicas: HasReplicas,
+        raft_core: usize,
+        replicas: Option<Rc<Replicas>>,
+    ) -> Primary {
+        Primary {
+            has_replicas,
+            raft_core,
+            sent_upto: None,
+            replicas,
+        }
+    }
+
+    /// Whether shards have to record their changes as commands.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.has_replicas.is()
+    }
+
+    /// Sends the shard's changes to the Raft core. Once per iteration.
+    #[inline]
+    pub fn collect(&mut self, shard: &mut Shard, out: &mut impl Outbox<Message>) {
+        if !self.is_active() {
+            if self.sent_upto.take().is_some() {
+                drop(shard.take_propagated());
+            }
+            return;
+        }
+        let (upto, passed) = (shard.applied(), shard.take_propagated());
+        if passed.is_empty() && self.sent_upto == Some(upto) {
+            return;
+        }
+        self.sent_upto = Some(upto);
+        let part = Part {
+            shard: shard.id(),
+            upto,
+            passed,
+        };
+        out.send(self.raft_core, Message::Part(part.into()));
+    }
+
+    /// Handles a message of another core. Returns the connection that has more to send, if any.
+    pub fn receive(&self, message: Message, out: &mut impl Outbox<Message>) -> Option<u64> {
+        match message {
+            Message::HasMore(client) => return Some(client),
+            Message::Part(part) => wake(self.replicas.as_ref()?.take(*part), out),
+        }
+        None
+    }
+
+    /// Pings replicas and disconnects slow ones. About ten times a second.
+    pub fn tick(&self, config: &Config, now_ms: u64, out: &mut impl Outbox<Message>) {
+        if let Some(replicas) = &self.replicas {
+            let (has_replicas, waiting) = replicas.tick(config, now_ms);
+            self.has_replicas.set(has_replicas);
+            wake(waiting, out);
+        }
+    }
+
+    /// The replicas, for `INFO`. The last write is at `written_index`.
+    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+        let replicas = self.replicas.as_ref();
+        replicas.map_or(Vec::new(), |replicas| replicas.views(written_index, now_ms))
+    }
+
+    /// Raft core: starts what a connection has asked for.
+    ///
+    /// # Errors
+    /// This node has no data, or only a part.
+    pub fn start(
+        &self,
+        SyncRequest { mark, wanted }: SyncRequest,
+        source: &impl Checkpoints,
+        catalog: &Catalog,
+        now_ms: u64,
+    ) -> Result<Started, Error> {
+        let (snapshot, replica, code) = match wanted {
+            Wanted::Snapshot(receiver) => {
+                check_source(source, catalog).map_err(|why| Error::new(format!("ERR {why}")))?;
+                let destination = Destination::Client { mark };
+                (
+                    Some(Snapshot::of(destination, receiver, catalog)),
+                    None,
+                    "ERR",
+                )
+            }
+            Wanted::Stream(asked) => {
+                let replicas = self.replicas.as_ref().filter(|_| !source.is_witness());
+                let replicas = replicas.ok_or(Error::fixed(
+                    "ERR a witness has no data: replicate from another node",
+                ))?;
+                let (knows_offsets, receiver) = (asked.knows_offsets, asked.receiver);
+                let (replica, is_partial) = replicas.attach(asked, now_ms);
+                // From here on every shard records its changes, and the checkpoint begins later.
+                self.has_replicas.set(true);
+                let destination = Destination::Replica {
+                    replica: replica.clone(),
+                    mark,
+                    knows_offsets,
+                };
+                let snapshot = (!is_partial).then(|| Snapshot::of(destination, receiver, catalog));
+                // A replica retries after `LOADING`.
+                (snapshot, Some(replica), "LOADING")
+            }
+        };
+        let snapshot = snapshot.map(|snapshot| send_snapshot(snapshot, source, code));
+        Ok(Started { snapshot, replica })
+    }
+}
+
+/// Writes a checkpoint, and gives it as an RDB file for a scheduled backup.
+pub fn back_up(
+    source: &impl Checkpoints,
+    catalog: &Catalog,
+    give: impl FnOnce(Result<Pipe, String>) + 'static,
+) {
+    if let Err(why) = check_source(source, catalog) {
+        return give(Err(why));
+    }
+    let snapshot = Snapshot::of(Destination::Backup, Receiver::Lossless, catalog);
+    let store = source.store();
+    source.save(move |saved| {
+        let (pipe, writer) = Pipe::new();
+        let begun = saved.and_then(|()| snapshot.spawn(&store, writer.into()));
+        give(begun.map(|()| pipe));
+    });
+}
+
+/// Whether a snapshot of this node would hold all data.
+fn check_source(source: &impl Checkpoints, catalog: &Catalog) -> Result<(), String> {
+    if source.is_witness() {
+        return Err("a witness has no data: ask another node".into());
+    }
+    check_complete(catalog)
+}
+
+/// Writes a checkpoint and sends it to a connection. A failure before the file begins is an error reply with `code`.
+fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static str) -> Pipe {
+    let (pipe, writer) = Pipe::new();
+    let (writer, store) = (Arc::new(writer), source.store());
+    keep_alive(&writer);
+    source.save(move |saved| {
+        if let Err(why) = saved.and_then(|()| snapshot.spawn(&store, writer.clone())) {
+            writer.put(format!("-{code} {why}\r\n").into_bytes());
+        }
+    });
+    pipe
+}
+
+/// Sends a newline now and then, from now until the snapshot begins.
+fn keep_alive(writer: &Arc<PipeWriter>) {
+    writer.keep_alive();
+    let writer = Arc::downgrade(writer);
+    rt::spawn(async move {
+        loop {
+            rt::sleep(KEEP_ALIVE_EVERY).await;
+            if !writer.upgrade().is_some_and(|writer| writer.keep_alive()) {
+                return;
+            }
+        }
+    });
+}
+
+fn wake(waiting: Vec<Waiting>, out: &mut impl Outbox<Message>) {
+    for (core, client) in waiting {
+        out.send(core, Message::HasMore(client));
+    }
+}

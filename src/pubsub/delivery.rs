@@ -1,0 +1,168 @@
+//! Moves messages between cores, to and from the relay, and into the subscribers' output buffers.
+
+use std::sync::Arc;
+
+use crate::client::Clients;
+use crate::metrics::Counters;
+use crate::resp::encode_int;
+use crate::rt::mesh::Outbox;
+
+use super::audience::Query;
+use super::awaited::{Asker, PeersBatch};
+use super::exchange::{PubSub, take};
+use super::gap::Gap;
+use super::progress::Age;
+use super::published::{Heard, Published};
+use super::relay::PeerAnswer;
+
+/// Pub/sub traffic between two cores.
+pub enum Message {
+    /// Messages for the receiver's subscribers.
+    Published(Box<Published>),
+    /// To the Raft core: messages for the other nodes.
+    ForPeers(Box<Published>),
+    /// How many subscribers got what the receiver published.
+    Heard(Box<Heard>),
+    /// Messages were dropped after those that the sender has sent so far.
+    Gap(Arc<Gap>),
+}
+
+impl PubSub {
+    /// Handles a message of core `from`.
+    pub fn receive(
+        &mut self,
+        from: usize,
+        message: Message,
+        clients: &mut impl Clients,
+        out: &mut impl Outbox<Message>,
+    ) {
+        match message {
+            Message::Published(published) => {
+                out.send(from, Message::Heard(self.take(&published).into()));
+            }
+            Message::ForPeers(published) => self.relay(from, *published, out),
+            Message::Heard(heard) => self.heard(&heard, |asker, count| match asker {
+                Asker::Client { id, seq } => {
+                    if let Some(client) = clients.client(id) {
+                        client.complete(seq, false, &mut |out| encode_int(count as i64, out));
+                    }
+                }
+                Asker::Peer { batch, place } => batch.heard(place, count),
+            }),
+            Message::Gap(gap) => self.close_gap(&gap),
+        }
+    }
+
+    /// Raft core: sends what `core` published to the other nodes.
+    fn relay(&mut self, core: usize, published: Published, out: &mut impl Outbox<Message>) {
+        if let Some(relay) = &self.relay {
+            return relay.publish(core, published);
+        }
+        let numbers = published.numbers.iter().filter(|number| **number > 0);
+        let heard = Heard {
+            counts: numbers.map(|number| (*number, 0)).collect(),
+            peer_bytes: published.commands.len(),
+            ..Heard::default()
+        };
+        out.send(core, Message::Heard(heard.into()));
+    }
+
+    /// Raft core: handles what other nodes have sent, if anything. Returns their `PUBSUB` queries, which need the
+    /// answers of all cores.
+    #[inline]
+    pub fn receive_from_peers(
+        &mut self,
+        out: &mut impl Outbox<Message>,
+    ) -> Option<Vec<(Query, PeerAnswer)>> {
+        let inbox = self
+            .relay
+            .as_ref()
+            .filter(|relay| relay.has_mail())?
+            .take_inbox();
+        for (core, heard) in inbox.outcomes.heard {
+            out.send(core, Message::Heard(heard.into()));
+        }
+        self.dropped += inbox.outcomes.dropped;
+        for gap in inbox.gaps {
+            self.announce_gap(gap, out);
+        }
+        for (commands, answer) in inbox.published {
+            // A truncated batch is not answered: its sender speaks another protocol.
+            if let Some(messages) = PeersBatch::messages_in(&commands) {
+                self.take_peers(&commands, &PeersBatch::new(messages, answer));
+            }
+        }
+        Some(inbox.asked)
+    }
+
+    /// Sends what this iteration published for the other nodes.
+    #[inline]
+    pub fn send_to_peers(&mut self, out: &mut impl Outbox<Message>) {
+        for published in self.take_for_peers().into_iter().flatten() {
+            match self.core == self.raft_core {
+                true => self.relay(self.core, published, out),
+                false => out.send(self.raft_core, Message::ForPeers(published.into())),
+            }
+        }
+    }
+
+    /// Sends what this iteration published for the other cores. [`PubSub::flushed`] must follow.
+    pub fn send_to_cores(&mut self, out: &mut impl Outbox<Message>) {
+        if let Some(gap) = self.gap.take() {
+            self.announce_gap(gap, out);
+        }
+        for (core, published) in self.cores.iter_mut().enumerate() {
+            if let Some(published) = take(published) {
+                out.send(core, Message::Published(published.into()));
+            }
+        }
+    }
+
+    /// A snapshot has replaced the entries up to `index`: what they published is lost on this node.
+    pub fn skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
+        if self.progress.age(index, u64::MAX) != Age::Replayed {
+            self.announce_gap(Gap::everywhere(), out);
+        }
+    }
+
+    /// Has every core disconnect the subscribers of `gap`, after what was published before it.
+    #[cold]
+    fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
+        self.close_gap(&gap);
+        let gap = Arc::new(gap);
+        for core in (0..self.cores.len()).filter(|core| *core != self.core) {
+            if let Some(published) = take(&mut self.cores[core]) {
+                out.send(core, Message::Published(published.into()));
+            }
+            out.send(core, Message::Gap(gap.clone()));
+        }
+    }
+
+    /// Queues encoded output for connections of this core, in order with their messages.
+    pub fn push_encoded(&mut self, bytes: &[u8], ids: impl Iterator<Item = u64>) {
+        self.pushes.add_written(bytes, ids);
+    }
+
+    /// Writes queued messages to this core's connections. Returns whether there were any.
+    #[inline]
+    pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
+        counters.messages_dropped += std::mem::take(&mut self.dropped);
+        if self.pushes.is_empty() && self.to_disconnect.is_empty() {
+            return false;
+        }
+        self.pushes.each(|id, message| {
+            if let Some(client) = clients.listener(id, message.len()) {
+                client.push(message);
+            }
+        });
+        self.pushes.clear();
+        let missing = std::mem::take(&mut self.to_disconnect);
+        if !missing.is_empty() {
+            let count = missing.len();
+            tracing::warn!("disconnected {count} subscribers that have missed pub/sub messages");
+            counters.subscribers_disconnected += count as u64;
+            missing.into_iter().for_each(|id| clients.kill(id));
+        }
+        true
+    }
+}
