@@ -1,4 +1,4 @@
-//! A connection's command that may wait for a key: no other is taken before it is answered.
+//! A connection's blocking command. No other is taken until it is answered.
 
 use crate::shard::WaiterId;
 

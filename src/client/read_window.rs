@@ -1,5 +1,5 @@
-//! How many reads of one connection may be under way: few where replies are large, since all of
-//! them may come in one turn, and nobody knows how large they are before they do.
+//! The window of a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
+//! in one iteration.
 
 use crate::limits::{OUTPUT_BYTES_PAUSE, READS_FIRST, REPLIES_OUTSTANDING_MAX};
 

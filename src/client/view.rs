@@ -1,4 +1,4 @@
-//! A connection as others see it.
+//! A connection as `CLIENT LIST` and `INFO` see it.
 
 use crate::clock;
 use crate::escape;

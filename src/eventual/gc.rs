@@ -1,4 +1,4 @@
-//! How keys go that nobody deletes, and how deletes are forgotten. All of it in steps of a turn.
+//! Expiry, eviction and tombstone GC, in bounded steps.
 
 use crate::command::Spec;
 use crate::keyspace::{Change, EntryRef, Events, WriteHandle};

@@ -1,4 +1,4 @@
-//! What a replica remembers of one database besides its keys and their values.
+//! The CRDT metadata of one database: timestamps, counters and tombstones.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -98,7 +98,7 @@ pub fn read(
         let mut one = ImageReader::new(all.field()?);
         let (slot, db, flags) = (one.u16()?, one.byte()?, one.byte()?);
         if usize::from(slot) >= SLOTS || usize::from(db) >= DATABASES {
-            return Err(ImageError("no slot, or no database"));
+            return Err(ImageError("slot or database out of range"));
         }
         if are_wanted(slot, db) || flags & IS_FLOOR != 0 {
             records.push(read_one(&mut one, slot, db, flags)?);
@@ -115,7 +115,7 @@ fn read_one<'r>(
 ) -> Result<Record<'r>, ImageError> {
     let mut stamp = || match Stamp(one.u64()?) {
         stamp if stamp < Stamp::END => Ok(stamp),
-        _ => Err(ImageError("a stamp of no clock")),
+        _ => Err(ImageError("invalid timestamp")),
     };
     let (written, touched, newest) = (stamp()?, stamp()?, stamp()?);
     let times = Times {
@@ -139,13 +139,13 @@ fn read_one<'r>(
             amount: one.u64()? as i64,
         };
         if part.began >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
-            return Err(ImageError("parts that are in no order"));
+            return Err(ImageError("counter parts out of order"));
         }
         parts.push(part);
     }
     let has_value = flags & HAS_VALUE != 0;
     if !has_value && !one.rest().is_empty() {
-        return Err(ImageError("more than there should be"));
+        return Err(ImageError("trailing bytes"));
     }
     let value = has_value.then(|| one.rest().to_vec());
     let state = State {

@@ -146,7 +146,7 @@ impl Snapshot {
                 }
                 if writer.len() >= RDB_PART_BYTES && !feeder.put(writer.take()) {
                     is_there = false;
-                    return Err(Fatal::Setup("the client has gone".into()));
+                    return Err(Fatal::Setup("the client disconnected".into()));
                 }
             }
             Ok(())
@@ -200,7 +200,7 @@ impl Snapshot {
         let eventual: Vec<usize> = eventual.collect();
         if !eventual.is_empty() {
             let name = self.name();
-            tracing::warn!("left out for {name}: the keys of eventual databases {eventual:?}");
+            tracing::warn!("snapshot for {name} omits the keys of eventual databases {eventual:?}");
         }
         Ok(())
     }
@@ -218,6 +218,6 @@ fn metadata(catalog: &Catalog) -> Metadata {
 
 fn damaged(why: ImageError) -> Fatal {
     Fatal::Corrupt {
-        what: format!("a value of the checkpoint: {}", why.0),
+        what: format!("corrupt value in the checkpoint: {}", why.0),
     }
 }

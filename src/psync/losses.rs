@@ -20,7 +20,7 @@ impl Losses {
             self.logged.push(loss);
             let key = key[..key.len().min(KEY_BYTES_MAX)].escape_ascii();
             let reason = loss.reason();
-            tracing::warn!("left out for {receiver}: {reason}, first at key '{key}'");
+            tracing::warn!("data omitted for {receiver}: {reason}, first at key '{key}'");
         }
     }
 

@@ -1,7 +1,7 @@
-//! Bytes that a thread makes for a client, more than fit into a reply: what `SYNC` sends.
+//! A bounded byte pipe from the thread that writes a snapshot to its reader, a connection or another thread.
 //!
-//! The thread waits while the client does not read. The core never does: it takes what is there when the socket has
-//! room, and looks again about ten times a second. Another thread may read it as well.
+//! The writer blocks while the pipe is full. A core never blocks: it takes what is there when the socket is writable,
+//! and polls about ten times a second.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

@@ -1,7 +1,7 @@
-//! The stream that replicas read: its last bytes, and how far each of them is.
+//! A replication stream: its backlog, and each replica's offset in it.
 //!
-//! The Raft core appends. The cores of the replicas' connections take from it, and the threads that send checkpoints
-//! ask where one goes on. Nobody holds the lock for longer than a copy of [`STREAM_TAKE_BYTES`] takes.
+//! The Raft core appends, the cores of the replicas' connections read, and the full-sync threads look up offsets. The
+//! lock is held no longer than a copy of [`STREAM_TAKE_BYTES`] takes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -163,7 +163,7 @@ impl State {
         for one in &mut self.followers {
             let waits = end - one.needed_from(&self.marks, end);
             if one.stage != Stage::Cut && limit.is_passed(waits as usize) {
-                one.cut("more waits for it than client-output-buffer-limit allows");
+                one.cut("client-output-buffer-limit exceeded (hard limit)");
             }
         }
         self.forget();
@@ -209,7 +209,7 @@ impl ReplicaState {
 
     fn cut(&mut self, why: &str) {
         let (address, port) = (&self.asked.address, self.asked.port);
-        tracing::warn!("the replica {address}:{port} is cut off: {why}");
+        tracing::warn!("disconnecting replica {address}:{port}: {why}");
         self.stage = Stage::Cut;
     }
 
@@ -220,13 +220,13 @@ impl ReplicaState {
         } else {
             let since_ms = *self.over_soft_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
-                return self.cut("it has been too slow for client-output-buffer-limit for long");
+                return self.cut("client-output-buffer-limit exceeded (soft limit)");
             }
         }
         let silent_ms = now_ms.saturating_sub(self.heard_ms);
         // What it reads of its checkpoint is a word as well, and it gives signs of life while it loads that.
         if self.has_begun && silent_ms > REPLICA_SILENCE_MS {
-            self.cut("it says nothing, and reads nothing");
+            self.cut("replication timeout");
         }
     }
 }
@@ -253,7 +253,7 @@ impl Stream {
         state.marks.clear();
         state.followed_ms = clock::now_ms();
         for one in &mut state.followers {
-            one.cut("the state of this node was replaced");
+            one.cut("this node installed a snapshot; full resync required");
         }
         self.0.marked.notify_all();
     }

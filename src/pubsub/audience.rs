@@ -1,4 +1,4 @@
-//! Names that are listened to, by how many: what `PUBSUB` asks every core of every node.
+//! Subscriber counts by name: what `PUBSUB` asks every core of every node.
 //!
 //! Between nodes, numbers being little-endian:
 //!

@@ -1,4 +1,4 @@
-//! Messages of which it is not known yet how many hear them.
+//! `PUBLISH` replies that wait for the subscriber counts of other cores and nodes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! Who listens to what on one core.
+//! One core's subscriptions.
 
 use std::collections::HashMap;
 use std::sync::Arc;

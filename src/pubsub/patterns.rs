@@ -1,4 +1,4 @@
-//! Patterns that are listened to, found by what a channel begins with.
+//! Pattern subscriptions, indexed by literal prefix.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is published, on its way to other cores and nodes, and how many heard it.
+//! A batch of messages for another core or node, and the subscriber counts in return.
 
 use std::time::Instant;
 

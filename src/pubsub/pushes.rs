@@ -1,4 +1,4 @@
-//! Messages for connections of one core, until the turn writes them: each once, with who gets it.
+//! Messages queued for one core's connections: each encoded once, with its recipients.
 
 use crate::resp::encode_bulk;
 

@@ -1,4 +1,4 @@
-//! What is published, on its way to the other nodes and from them.
+//! The cluster pub/sub relay: messages to and from the other nodes, on the Raft core.
 //!
 //! | first byte of a call | then | answer |
 //! |---|---|---|
@@ -11,7 +11,7 @@
 //! wait, and when messages are dropped: `peer_queue.rs`.
 //!
 //! Invariants
-//! - Messages come to each node in the order in which they came here, or it is told of the gap: none is repeated.
+//! - Each node gets the messages in order, or learns of a gap. None is repeated.
 //! - A message does not overtake what a script has published on this node before, unless the other node's log
 //!   lags by [`PUBLISH_ORDER_MS`].
 

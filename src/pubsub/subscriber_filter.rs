@@ -1,7 +1,7 @@
-//! What cores know of each other's listeners: enough to leave out a core where nobody listens.
+//! The subscriber filter: lets a publisher skip cores without a possible subscriber.
 //!
-//! The one thing that cores share here, since it has to hold at the moment when a client is told that it
-//! listens. Channels count by their slot, so a core may be asked in vain.
+//! It is shared memory, not a message, since it must hold by the time that `SUBSCRIBE` is confirmed. Channels are
+//! counted by hash slot, so there are false positives.
 
 use std::collections::HashMap;
 use std::sync::Arc;

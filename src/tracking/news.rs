@@ -1,4 +1,4 @@
-//! What cores tell each other of reads and changes, and what a connection is told in the end.
+//! Tracking messages between cores, and the invalidations that clients get.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The connections of one core that track, and the prefixes that some of them follow (`BCAST`).
+//! One core's tracking clients, and their `BCAST` prefixes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

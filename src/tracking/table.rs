@@ -1,4 +1,4 @@
-//! Who has read which key, until it changes.
+//! The tracking table: the readers of each key, until it changes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What one core tells its connections, once a turn.
+//! Writes invalidations to one core's connections, once per iteration.
 
 use crate::client::Clients;
 use crate::resp::{Protocol, encode_array_header, encode_bulk, encode_int};

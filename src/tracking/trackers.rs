@@ -1,8 +1,7 @@
-//! What cores know of each other's connections that track: whether there are any, and on which cores some
-//! follow prefixes.
+//! Whether any client of the node tracks, and which cores have `BCAST` clients.
 //!
-//! Cores share this since it has to hold at the moment when a client is told that it tracks. Whoever runs a
-//! command behind a read of such a client has heard of that read from its core, and so sees it here.
+//! It is shared memory, not a message, since it must hold by the time that `CLIENT TRACKING` is confirmed. A core that
+//! runs a command after such a client's read has got that read from the client's core, and so sees the flag.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

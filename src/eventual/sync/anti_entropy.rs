@@ -1,4 +1,4 @@
-//! Two nodes compare all that they have, slice by slice of the order of scans, and give each other what is missing.
+//! Anti-entropy: two nodes compare their keys slice by slice, in scan order, and exchange what differs.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -133,7 +133,10 @@ impl Exchange {
         // All that it has is here: what it has forgotten may be forgotten here, too.
         self.forgotten.set(self.forgotten.get().max(theirs));
         if self.is_loading.replace(false) {
-            tracing::info!("eventual databases: node {} gave what it has", peer.id);
+            tracing::info!(
+                "eventual databases: initial sync from node {} complete",
+                peer.id
+            );
         }
         Some(())
     }

@@ -1,4 +1,4 @@
-//! The time that the nodes share: the median of their clocks, carried on by this node's steady one.
+//! The cluster's time: the median of the nodes' clocks, advanced by this node's monotonic clock.
 //!
 //! Of two nodes the slower clock counts, on both.
 

@@ -1,4 +1,4 @@
-//! What this node has to do with the others: whom it sends changes, whose clock it believes, when it serves.
+//! This node's part in the sync: it pushes changes, tracks the peers' clocks, and decides when the initial sync is done.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -265,7 +265,9 @@ impl Exchange {
             let is_off = clock.abs_diff(middle) > EVENTUAL_CLOCK_OFF_MS;
             if is_off && !is_told.replace(is_off) {
                 let by_s = (clock - middle) as f64 / 1000.0;
-                tracing::warn!("the clock of {name} is off by {by_s:.1} s: set it right");
+                tracing::warn!(
+                    "clock skew detected: the clock of {name} is off by {by_s:.1} s; synchronize it"
+                );
             }
             is_told.set(is_off);
         };

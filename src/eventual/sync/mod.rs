@@ -1,5 +1,5 @@
-//! Eventual databases between nodes, on the Raft core: changes go to every member at once, and members compare what
-//! they have, one pair at a time.
+//! The sync of eventual databases between nodes, on the Raft core. Changes are pushed to every member, and
+//! anti-entropy repairs what was missed.
 //!
 //! A call begins with its kind (1 byte), the sender's clock (Unix ms, u64), up to where it has forgotten deletes (a
 //! stamp, u64), and a byte: 1 it does not have the data yet, 2 it has no room. So does an answer, with 0 for its kind.
@@ -12,12 +12,13 @@
 //! | 4 end | how long it took to compare everything, ms u64 | |
 //!
 //! Invariants
-//! - What waits for a node is bounded, and dropped beyond that: the two compare once it answers.
-//! - A delete is forgotten when every member has compared everything since; or a member was away for a day, and
-//!   this node has a quorum with it. Without one it remembers: halves merge exactly, however long they were apart.
+//! - The queue for a node is bounded. What exceeds it is dropped, and anti-entropy repairs that once the node answers.
+//! - A tombstone is collected when every member has completed anti-entropy since the delete, or when a member has
+//!   been away for a day and this node has a quorum. Without a quorum it is kept, so both sides of a partition merge
+//!   exactly, however long it lasted.
 //! - One pair compares at a time, at a bounded rate.
 //!
-//! Not done here: what the records mean (`crate::eventual`), and the way to the cores (`node/event_loop/eventual.rs`).
+//! Not done here: the meaning of records (`eventual/merging.rs`), and the way to the cores (`eventual/maintenance.rs`).
 
 mod anti_entropy;
 mod clocks;

@@ -1,4 +1,4 @@
-//! One other member, as far as eventual databases go.
+//! The sync state of one other member.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! Answers to wrong passwords. They are held back, so that guessing takes time: each connection waits for its
-//! own, and where one machine awaits many, the later ones take longer. No core waits for that.
+//! The `AUTH` throttle. Replies to wrong passwords are delayed, and longer for a host with many failed attempts in
+//! flight. No core blocks for it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl AuthThrottle {
             self.told_ms = Some(now_ms);
             tracing::warn!(
                 client = address,
-                "a wrong password: ACL LOG tells of them all"
+                "authentication failed; ACL LOG lists all attempts"
             );
         }
     }

@@ -70,7 +70,9 @@ impl Engine {
         }
         match is_alone {
             true => tracing::info!("ready to accept connections"),
-            false => tracing::info!("clients are answered as soon as the cluster is there"),
+            false => tracing::info!(
+                "accepting connections; requests wait until the cluster has a leader"
+            ),
         }
         self.open_everywhere();
     }

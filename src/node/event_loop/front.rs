@@ -1,4 +1,4 @@
-//! What stands in front of the engine on a core: whoever asks for something and waits for a reply.
+//! The interface between the engine and a core's clients: connections and in-process calls.
 
 use crate::client::Clients;
 use crate::node::core::engine::Engine;

@@ -1,4 +1,4 @@
-//! What comes to a core: from other cores, and from the log.
+//! Handles a core's incoming messages, from other cores and from the log.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,8 +1,8 @@
-//! The main task of a core: one turn after the other.
+//! The main task of a core: its event loop.
 //!
-//! A turn takes what the ring has finished, runs requests, messages and what the log delivers, hands over the
-//! turn's batch, and sends one buffer of replies for each connection. With nothing left to do it sleeps in
-//! the ring ([`Ring::rest`]), where completions, timers and other cores wake it.
+//! An iteration takes the ring's completions, runs requests, messages and deliveries, submits its batch of writes, and
+//! sends one buffer of replies per connection. An idle core sleeps in the ring ([`Ring::rest`]), where completions,
+//! timers and other cores wake it.
 
 use std::cell::RefCell;
 use std::io;

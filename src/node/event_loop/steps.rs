@@ -1,4 +1,4 @@
-//! The steps of a core's turn that are neither requests nor messages.
+//! The steps of an iteration that are neither requests nor messages.
 
 use std::time::Duration;
 

@@ -32,15 +32,14 @@ use super::dispatch::is_eventual;
 /// After how many ms a further connection that speaks HTTP is worth a line, as Redis.
 const HTTP_TOLD_AGAIN_MS: u64 = 60_000;
 
-const LOADING: Error =
-    Error::fixed("LOADING the data of the server that is followed is on its way");
+const LOADING: Error = Error::fixed("LOADING a full sync from the source is in progress");
 
 const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
 
 /// Said while nobody has told this node who the cluster's users are.
 pub(super) const NO_USERS_YET: Error = Error::fixed(
-    "LOADING this node is not part of its cluster yet, and does not know its users. Its messages say \
-     why. To change its settings, start it again with others",
+    "LOADING this node has not joined its cluster yet and does not know the ACL users. See its log \
+     for the reason. To change its settings, restart it",
 );
 
 impl Engine {
@@ -184,8 +183,8 @@ impl Engine {
         let version = self.catalog.version();
         (spec.version > version).then(|| {
             Error::new(format!(
-                "ERR '{}' exists from version {} of the cluster on, which speaks {version} until \
-                 every node runs a build of a later release",
+                "ERR '{}' requires cluster version {}; the cluster stays at version {version} until every node \
+                 is upgraded",
                 spec.name, spec.version
             ))
         })
@@ -238,8 +237,8 @@ impl Engine {
             self.barrier.http_told_ms = self.now_ms;
             tracing::warn!(
                 client = client.session.address,
-                "closed: it sent POST or Host:, as a browser does and no client of this server. It \
-                 may be an attack from a web page on whoever runs that browser"
+                "possible cross-protocol scripting attack: closed a connection that sent POST or Host:, \
+                 as a browser does"
             );
         }
         Flow::Close

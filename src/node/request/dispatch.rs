@@ -367,7 +367,7 @@ fn refused_by_role(client: &Client, spec: &Spec) -> Option<Error> {
             Some(Error::fixed("ERR Replica can't interact with the keyspace"))
         }
         Role::Replica if spec.name != "replconf" => Some(Error::fixed(
-            "ERR a replica says how far it is, and nothing else",
+            "ERR a replica connection may only send REPLCONF",
         )),
         _ => None,
     }

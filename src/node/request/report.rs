@@ -176,7 +176,7 @@ impl Engine {
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
         if let Err(error) = self.config.set(&pairs) {
-            tracing::error!("core {}: a setting was not taken: {error}", self.core);
+            tracing::error!("core {}: cannot apply setting: {error}", self.core);
         }
         self.levels = DefaultLevels::of(&self.config);
         self.barrier.configure(&self.config);
@@ -290,7 +290,7 @@ impl Engine {
                     let made = match cluster {
                         Some(cluster) => cluster.change(&asked.to_string()).await,
                         None => Err(Error::fixed(
-                            "ERR this node has no port for peers: give a peer-port",
+                            "ERR this node has no peer port: set peer-port",
                         )),
                     };
                     answer(match made {

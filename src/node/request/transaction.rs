@@ -10,7 +10,7 @@
 //! - Every reply stands in the place of its command.
 //! - Where the commands on keys were answered with an error as a whole (`-CLUSTERDOWN`,
 //!   `-UNCERTAIN`), the others do not run; nor where the connection was killed meanwhile.
-//! - What its user may do counts when EXEC comes as well: `permit.rs`.
+//! - What its user may do counts when EXEC comes as well: `admit.rs`.
 //!
 //! Not done here: `WITH` in a transaction, which has one level as a whole.
 

@@ -26,7 +26,7 @@
 //! - Where nobody waits, a command costs one test more.
 //!
 //! Here is what a shard knows of them. What it does: `shard/wait.rs` where commands run, `shard/call.rs` in
-//! between. Not done here: proposing (`node/event_loop/waiters.rs`).
+//! between. Not done here: proposing (`node/request/blocking.rs`).
 
 mod holds;
 mod lines;

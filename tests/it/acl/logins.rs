@@ -40,7 +40,7 @@ fn wrong_passwords_are_answered_late_and_hold_up_nobody() {
         assert!(client.contains("addr=127.0.0.1:") && client.contains(" user=default "));
         let stats = wire.run("INFO stats").text();
         assert_eq!(field(&stats, "acl_access_denied_auth"), Some("4"));
-        assert!(server.said().contains("a wrong password"));
+        assert!(server.said().contains("authentication failed"));
         eventually("writes overtake a delayed refusal", || {
             writes_overtake_a_refusal(&server, &mut wire)
         });

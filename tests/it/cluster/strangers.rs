@@ -10,7 +10,7 @@ fn start_again(cluster: &mut Cluster, node: usize, args: &[&str]) {
     let asked = format!("CONFIG SET {} {value}", name.trim_start_matches("--"));
     let refused = cluster.connect(node).ask(&asked);
     assert!(refused.is_error("LOADING "), "{refused:?}");
-    assert!(refused.text().contains("start it again"), "{refused:?}");
+    assert!(refused.text().contains("restart it"), "{refused:?}");
     cluster.stop(node);
     cluster.start(node, args);
 }

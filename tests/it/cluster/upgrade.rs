@@ -47,7 +47,7 @@ fn upgrade(cluster: &mut Cluster) {
     expect_version(cluster, "2");
     let early = cluster.connect(0).ask(append);
     let early = refusal(&early);
-    assert!(early.contains("exists from version 3"), "{early}");
+    assert!(early.contains("requires cluster version 3"), "{early}");
     let unknown = cluster.connect(2).ask(append);
     assert!(refusal(&unknown).contains("unknown command"), "{unknown:?}");
     replace(cluster, 1, true);
