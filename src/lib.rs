@@ -158,6 +158,7 @@ pub mod layout;
 pub mod limits;
 #[doc(hidden)]
 pub mod slot;
+mod version;
 
 #[doc(hidden)]
 pub mod acl;
@@ -167,6 +168,7 @@ pub mod config;
 pub mod database;
 #[doc(hidden)]
 pub mod legacy;
+mod merge;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]

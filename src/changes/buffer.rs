@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_WAITING_BYTES_MAX};
+use crate::version::Version;
 
 use super::writer::Message;
 
@@ -55,16 +56,16 @@ impl ChangeBuffer {
         }
     }
 
-    /// Notes what happened to a key, or to the whole database, at this place: log index `<< 24 |` write of that, and
-    /// the shard whose keyspace it is in.
+    /// Records a change of a key, or of a whole database, with its [`Version`] and the shard that owns the key.
     pub fn note(&mut self, (version, shard): (u64, usize), db: u8, name: &str, key: Option<&[u8]>) {
+        let index = Version(version).index();
         // Each shard tells of its part of a database: one will do.
-        if version >> 24 <= self.lost || (key.is_none() && shard != 0) {
+        if index <= self.lost || (key.is_none() && shard != 0) {
             return;
         }
         let waiting = self.waiting.load(Ordering::Relaxed);
         if waiting + self.part.noted.len() > CHANGES_WAITING_BYTES_MAX {
-            return self.lose(version >> 24);
+            return self.lose(index);
         }
         let (whole, key) = match key {
             Some(key) => (0, key),

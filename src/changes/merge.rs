@@ -1,28 +1,17 @@
-//! The shards' parts, joined in the order of the log.
+//! Groups the shards' changes into one record per log index.
 
-use std::collections::VecDeque;
+use crate::merge::{Batch, Merge};
+use crate::version::Version;
 
 use super::buffer::{PLACE_BYTES, Part};
 
-/// What was told and not written.
+/// Changes that the shards have reported and that are not written yet.
 pub(super) struct Join {
-    shards: Vec<Shard>,
-    /// Bytes that it has let go of.
+    merge: Merge<Part>,
+    /// Each shard's log index at its first report.
+    first: Vec<Option<u64>>,
+    /// Bytes of the parts that were consumed.
     pub freed: usize,
-}
-
-#[derive(Default)]
-struct Shard {
-    noted: VecDeque<Noted>,
-    /// What it had when it began to tell.
-    first: Option<u64>,
-    reached: Option<u64>,
-}
-
-/// One part's changes, of which those before `at` were written.
-struct Noted {
-    bytes: Vec<u8>,
-    at: usize,
 }
 
 /// What changed at a log index, as bytes that a record holds.
@@ -35,75 +24,65 @@ pub(super) struct Joined {
 impl Join {
     pub fn new(shards: usize) -> Join {
         Join {
-            shards: (0..shards).map(|_| Shard::default()).collect(),
+            merge: Merge::new(shards),
+            first: vec![None; shards],
             freed: 0,
         }
     }
 
     pub fn add(&mut self, part: Part) {
-        let shard = &mut self.shards[part.shard];
-        shard.first.get_or_insert(part.reached);
-        shard.reached = Some(part.reached);
-        if !part.noted.is_empty() {
-            shard.noted.push_back(Noted {
-                bytes: part.noted,
-                at: 0,
-            });
-        }
+        self.first[part.shard].get_or_insert(part.reached);
+        self.merge.add(part.shard, part.reached, part);
     }
 
-    /// Behind which index everything is told. `None`: one has not said yet.
+    /// The log index after which every change is reported; `None` until all shards have reported.
     pub fn first(&self) -> Option<u64> {
-        self.shards.iter().map(|shard| shard.first).min().flatten()
+        self.first.iter().copied().min().flatten()
     }
 
-    /// Up to which index every shard has run everything. `None`: one has not said yet.
+    /// See [`Merge::complete`].
     pub fn complete(&self) -> Option<u64> {
-        let reached = self.shards.iter().map(|shard| shard.reached);
-        reached.min().flatten()
+        self.merge.complete()
     }
 
-    /// Takes out what happened up to an index that is complete. O(n log n) in the changes.
+    /// Removes the changes up to a complete log index.
     pub fn take(&mut self, upto: u64) -> Vec<Joined> {
-        let mut taken: Vec<(u64, Vec<u8>)> = Vec::new();
-        for shard in &mut self.shards {
-            while let Some(noted) = shard.noted.front_mut() {
-                while let Some((version, change)) = noted.next()
-                    && version >> 24 <= upto
-                {
-                    taken.push((version, change.to_vec()));
-                    noted.at += PLACE_BYTES + change.len();
-                }
-                if noted.at < noted.bytes.len() {
-                    break;
-                }
-                self.freed += noted.bytes.len();
-                shard.noted.pop_front();
-            }
-        }
-        // Those of one command come from one shard, in their order.
-        taken.sort_by_key(|(version, _)| *version);
         let mut joined: Vec<Joined> = Vec::new();
-        for (version, change) in taken {
-            match joined.last_mut().filter(|last| last.index == version >> 24) {
-                Some(last) => last.changes.extend_from_slice(&change),
+        self.merge.drain(upto, |version, part, at| {
+            let (index, change) = (
+                version.index(),
+                part.change_at(at).map_or(&[][..], |(_, change)| change),
+            );
+            match joined.last_mut().filter(|last| last.index == index) {
+                Some(last) => last.changes.extend_from_slice(change),
                 None => joined.push(Joined {
-                    index: version >> 24,
-                    changes: change,
+                    index,
+                    changes: change.to_vec(),
                 }),
             }
-        }
+            let end = at + PLACE_BYTES + change.len();
+            if end == part.noted.len() {
+                self.freed += end;
+            }
+            end
+        });
         joined
     }
 }
 
-impl Noted {
-    /// The next change and its place.
-    fn next(&self) -> Option<(u64, &[u8])> {
-        let (version, rest) = self.bytes[self.at..].split_first_chunk()?;
+impl Part {
+    /// The change at byte offset `at`, with its version.
+    fn change_at(&self, at: usize) -> Option<(Version, &[u8])> {
+        let (version, rest) = self.noted[at..].split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         let length = u32::from_le_bytes(*length) as usize;
-        Some((u64::from_le_bytes(*version), rest.get(..length)?))
+        Some((Version(u64::from_le_bytes(*version)), rest.get(..length)?))
+    }
+}
+
+impl Batch for Part {
+    fn version_at(&self, at: usize) -> Option<Version> {
+        self.change_at(at).map(|(version, _)| version)
     }
 }
 
@@ -141,17 +120,17 @@ mod tests {
             });
             shown.collect::<Vec<_>>()
         };
-        one.note((7 << 24 | 1, 0), 0, "set", Some(b"a"));
-        one.note((8 << 24, 0), 0, "flushdb", None);
-        one.note((8 << 24, 0), 0, "flushdb", None);
+        one.note((Version::new(7, 1).0, 0), 0, "set", Some(b"a"));
+        one.note((Version::new(8, 0).0, 0), 0, "flushdb", None);
+        one.note((Version::new(8, 0).0, 0), 0, "flushdb", None);
         one.reached(8);
         assert!(take(9).is_empty());
-        other.note((7 << 24, 1), 0, "set", Some(b"b"));
-        other.note((7 << 24 | 2, 1), 0, "del", Some(b"a"));
+        other.note((Version::new(7, 0).0, 1), 0, "set", Some(b"b"));
+        other.note((Version::new(7, 2).0, 1), 0, "del", Some(b"a"));
         other.reached(7);
         assert_eq!(take(9), [(7, "set b, set a, del a".into())]);
-        other.note((8 << 24, 1), 0, "flushdb", None);
-        other.note((8 << 24 | 1, 1), 0, "set", Some(b""));
+        other.note((Version::new(8, 0).0, 1), 0, "flushdb", None);
+        other.note((Version::new(8, 1).0, 1), 0, "set", Some(b""));
         other.reached(9);
         assert_eq!(take(9), [(8, "flushdb *, flushdb *, set ".into())]);
         assert!(take(9).is_empty());

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::catalog::{Catalog, Undeclared, version};
 use crate::lua::{self, Input};
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
+use crate::version::Version;
 
 use super::context::Context;
 use super::custom;
@@ -70,7 +71,7 @@ pub(super) fn run(
     args: Args<'_>,
     inner: &mut dyn Inner,
 ) -> Outcome<'static> {
-    let index = context.version >> 24;
+    let index = Version(context.version).index();
     if index != 0 && index == SKIPPED.load(Ordering::Relaxed) {
         return Err(Error::fixed(
             "ERR this script is skipped: skip-scripts-of-entry names its entry",

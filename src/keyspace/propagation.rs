@@ -3,7 +3,9 @@
 //! The runner (`command/runner.rs`) fills it behind each command where the listener asks for
 //! [`Events::PASSED_ON`](super::Events). Which command is told in which way stands in `command/propagation.rs`.
 
+use crate::merge::Batch;
 use crate::resp::{encode_array_header, encode_bulk};
+use crate::version::Version;
 
 /// Commands in the order in which one shard has run what they stand for.
 #[derive(Debug, Default)]
@@ -16,7 +18,7 @@ pub struct Propagated {
 #[derive(Debug, Clone, Copy)]
 struct Place {
     /// The place in the log of the mutation that it belongs to.
-    version: u64,
+    version: Version,
     db: u8,
     /// Where its bytes end.
     end: usize,
@@ -38,15 +40,11 @@ impl Propagated {
             encode_bulk(word, &mut self.bytes);
         }
         let end = self.bytes.len();
+        let version = Version(version);
         self.commands.push(Place { version, db, end });
     }
 
-    /// The version of the mutation that command number `at` belongs to.
-    pub fn version_at(&self, at: usize) -> Option<u64> {
-        self.commands.get(at).map(|place| place.version)
-    }
-
-    /// The commands of that mutation from there on, each with its database.
+    /// The commands of one mutation, from number `at` on, each with its database.
     pub fn mutation_at(&self, at: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
         let rest = self.commands.get(at..).unwrap_or_default();
         let version = self.version_at(at);
@@ -62,6 +60,12 @@ impl Propagated {
             };
             (place.db, &self.bytes[begin..place.end])
         })
+    }
+}
+
+impl Batch for Propagated {
+    fn version_at(&self, at: usize) -> Option<Version> {
+        self.commands.get(at).map(|place| place.version)
     }
 }
 
@@ -87,7 +91,7 @@ mod tests {
         assert!(of(3).is_empty());
         assert_eq!(
             [passed.version_at(1), passed.version_at(3)],
-            [Some(7), None]
+            [Some(Version(7)), None]
         );
     }
 }

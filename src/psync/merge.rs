@@ -1,8 +1,9 @@
-//! The shards' parts, joined in the order of the log.
+//! Builds the replication stream from the shards' commands: log order, `SELECT`, `MULTI` and checkpoint boundaries.
 
 use std::collections::{HashSet, VecDeque};
 
 use crate::keyspace::Propagated;
+use crate::merge::Merge;
 use crate::resp::{Args, Decoder, encode_array_header, encode_bulk};
 
 /// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
@@ -32,7 +33,7 @@ pub struct Piece {
 
 /// Joins the parts. What waits here is what one shard has run and another has not, which is bounded as deliveries are.
 pub(super) struct Joining {
-    shards: Vec<Told>,
+    merge: Merge<Propagated>,
     /// Up to this log index everything was handed on.
     complete: u64,
     /// Log indexes at which checkpoints begin, still to come.
@@ -43,24 +44,10 @@ pub(super) struct Joining {
     has_begun: bool,
 }
 
-#[derive(Default)]
-struct Told {
-    upto: u64,
-    parts: VecDeque<Propagated>,
-    /// Commands of the first part that were handed on.
-    at: usize,
-}
-
-impl Told {
-    fn next_version(&self) -> Option<u64> {
-        self.parts.front()?.version_at(self.at)
-    }
-}
-
 impl Joining {
     pub fn new(shards: usize) -> Joining {
         Joining {
-            shards: (0..shards).map(|_| Told::default()).collect(),
+            merge: Merge::new(shards),
             complete: 0,
             marks: VecDeque::new(),
             db: None,
@@ -70,9 +57,7 @@ impl Joining {
 
     /// Forgets what was told, but for how far each shard has run.
     pub fn begin_anew(&mut self) {
-        for told in &mut self.shards {
-            (told.at, _) = (0, told.parts.clear());
-        }
+        self.merge.clear();
         self.marks.clear();
         (self.db, self.has_begun) = (None, false);
     }
@@ -100,14 +85,8 @@ impl Joining {
 
     /// Takes a part, and answers with what is complete by it.
     pub fn take(&mut self, part: Part) -> Vec<Piece> {
-        let Some(told) = self.shards.get_mut(part.shard) else {
-            return Vec::new();
-        };
-        told.upto = told.upto.max(part.upto);
-        if !part.passed.is_empty() {
-            told.parts.push_back(part.passed);
-        }
-        let upto = self.shards.iter().map(|told| told.upto).min().unwrap_or(0);
+        self.merge.add(part.shard, part.upto, part.passed);
+        let upto = self.merge.complete().unwrap_or(0);
         let mut pieces = Vec::new();
         while let Some(index) = self.marks.front().copied().filter(|index| *index <= upto) {
             self.marks.pop_front();
@@ -131,29 +110,16 @@ impl Joining {
     /// What is there up to a log index, as those who follow read it.
     fn write(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        loop {
-            let next = self.shards.iter_mut();
-            let next = next.filter_map(|told| Some((told.next_version()?, told)));
-            let Some((version, told)) = next.min_by_key(|(version, _)| *version) else {
-                return out;
-            };
-            if version >> 24 > upto {
-                return out;
-            }
-            let Some(part) = told.parts.front() else {
-                return out;
-            };
-            let commands = part.mutation_at(told.at);
+        self.merge.drain(upto, |_, part, at| {
+            let commands = part.mutation_at(at);
             let count = commands.len();
             match count {
                 1 => put_each(commands, &mut self.db, &mut out),
                 _ => put_mutation(commands, &mut self.db, &mut out),
             }
-            told.at += count;
-            if told.next_version().is_none() {
-                (told.at, _) = (0, told.parts.pop_front());
-            }
-        }
+            at + count
+        });
+        out
     }
 }
 
@@ -261,7 +227,7 @@ mod tests {
     }
 
     const fn at(index: u64, place: u64) -> u64 {
-        index << 24 | place
+        crate::version::Version::new(index, place).0
     }
 
     /// One mutation, as it is told to those who have selected database 0.

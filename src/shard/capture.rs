@@ -7,17 +7,13 @@ use crate::keyspace::Slice;
 use crate::limits::CAPTURE_EARLY_BYTES;
 use crate::slot::slots_of;
 use crate::value::chunk::{self, Kept};
+use crate::version::Version;
 
 use super::delivery::Delivery;
 use super::worker::Shard;
 
 /// Of a shard's time, what slices may take beside requests: one part in this many.
 const SHARE: u32 = 4;
-
-/// The highest version that a change by the log's entry `index` may have.
-pub(super) fn last_version(index: u64) -> u64 {
-    ((index + 1) << 24) - 1
-}
 
 /// A capture under way.
 pub struct Capture {
@@ -48,8 +44,8 @@ impl Shard {
             return false;
         }
         if let (Some(feeder), None) = (&delivery.capture, &self.capture) {
-            let since_version = feeder.since().map(last_version);
-            let upto_version = last_version(delivery.index);
+            let since_version = feeder.since().map(|index| Version::last_of(index).0);
+            let upto_version = Version::last_of(delivery.index).0;
             let databases = self.keyspace.begin_capture(since_version, upto_version);
             self.capture = Some(Capture {
                 feeder: feeder.clone(),
@@ -84,7 +80,7 @@ impl Shard {
     /// The shard has taken in its part of a checkpoint of everything up to the log's entry `index`: the
     /// next checkpoint can be a layer on that one.
     pub fn loaded(&mut self, index: u64) {
-        self.keyspace.loaded(last_version(index));
+        self.keyspace.loaded(Version::last_of(index).0);
         self.advance_applied(index);
     }
 

@@ -10,6 +10,7 @@ use crate::metrics::Timing;
 use crate::resp::{Args, Reply, encode_error};
 use crate::slot::shard_of;
 use crate::value::Stream;
+use crate::version::Version;
 
 use super::call::ended;
 use super::delivery::{Caller, CommandId, Local, WaiterId};
@@ -282,7 +283,7 @@ impl Shard {
             caller: waiter.caller,
             bytes,
             index: (!command.caller.is_some_and(|caller| caller.read))
-                .then_some(command.version >> 24),
+                .then_some(Version(command.version).index()),
             causes: waiter.causes,
         };
         (Some(place), Some(answer))

@@ -20,6 +20,7 @@ use crate::limits::DATABASES;
 use crate::resp::{Reply, Span};
 use crate::rt::allocator;
 use crate::slot::shard_of;
+use crate::version::Version;
 
 use super::capture::Capture;
 use super::delivery::{Caller, Delivery, Local};
@@ -456,7 +457,7 @@ impl Shard {
                     now_ms: delivery.now_ms,
                     is_legacy: crate::legacy::raft::is_entry(&delivery.payload),
                     seed: delivery.seed ^ u64::from(self.cursor.writes) << 32,
-                    version: delivery.index << 24 | u64::from(self.cursor.writes & 0xFF_FFFF),
+                    version: Version::new(delivery.index, self.cursor.writes.into()).0,
                 };
                 if self.step(&command, host) == Step::Stalled {
                     return false;

@@ -6,6 +6,7 @@ use std::slice;
 
 use crate::rt::memory::good_size;
 use crate::value::{StringRef, Structure, Text, Type, Value};
+use crate::version::Version;
 
 /// Longest string that lies in its entry. A longer one would be copied where the expiry comes or goes.
 pub const WITHIN_MAX: usize = 1024;
@@ -175,18 +176,18 @@ impl Shape {
     }
 }
 
-/// A version, place in the log `<< 24 |` write of that place, in an order of bits that has 48 of them hold
-/// the first 4096 writes of the first 2^36 places. [`unfold`] undoes it.
+/// Reorders the bits of a [`Version`] so that the lower 48 hold the first 4096 writes of the first 2^36 log
+/// indexes. [`unfold`] undoes it.
 #[inline]
 pub fn fold(version: u64) -> u64 {
-    let (place, write) = (version >> 24, version & 0xFF_FFFF);
+    let (place, write) = (Version(version).index(), Version(version).write());
     write & 0xFFF | (place & 0xF_FFFF_FFFF) << 12 | write >> 12 << 48 | place >> 36 << 60
 }
 
 #[inline]
 pub fn unfold(folded: u64) -> u64 {
     let place = folded >> 12 & 0xF_FFFF_FFFF | folded >> 60 << 36;
-    place << 24 | (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF
+    Version::new(place, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
 }
 
 /// Whether a version needs more than the first word has room for.

@@ -11,10 +11,10 @@ use crate::command::{by_name, each_place, mutation, write_watched};
 use crate::keyspace::{OrderSlice, Slice};
 use crate::resp::{Args, Protocol};
 use crate::session::Watched;
-use crate::shard::capture::last_version;
 use crate::shard::{Caller, Delivery, Local, Part, Shard};
 use crate::slot::slot_of;
 use crate::value::Digest;
+use crate::version::Version;
 
 use super::{Check, Desk, GROUP, GROUP_DB, NOW_MS, ROW_DB, Replies, Script, group_key};
 
@@ -128,7 +128,7 @@ impl Author {
     pub(super) fn image(&mut self) -> Vec<Vec<u8>> {
         let catalog = self.reference.first_chunk(0);
         let keyspace = &mut self.reference.keyspace;
-        keyspace.begin_capture(None, last_version(self.index));
+        keyspace.begin_capture(None, Version::last_of(self.index).0);
         let mut chunks = Vec::from_iter(catalog);
         loop {
             let mut chunk = Vec::new();
