@@ -16,7 +16,7 @@
 use std::borrow::Cow;
 
 use crate::catalog::version;
-use crate::resp::{Args, Span};
+use crate::resp::{Args, OwnedArgs, Span};
 
 /// In place of a slot: keys of several slots, or no key.
 pub const MANY: u16 = u16::MAX;
@@ -84,17 +84,7 @@ pub fn note_memory_full(bytes: &mut [u8]) {
 
 /// Appends a command whose arguments (the name left out) are at hand as slices.
 pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[&[u8]]) {
-    let mut buffer = Vec::new();
-    let mut spans = vec![Span { start: 0, end: 0 }];
-    for argument in arguments {
-        let start = buffer.len() as u32;
-        buffer.extend_from_slice(argument);
-        spans.push(Span {
-            start,
-            end: buffer.len() as u32,
-        });
-    }
-    write(out, id, slot, db, Args::new(&buffer, &spans));
+    write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
 }
 
 /// The head of the command at the start of `bytes`; `None` when they are none.

@@ -6,7 +6,7 @@ use crate::catalog::{Catalog, Change};
 use crate::clock;
 use crate::command::{Listener, by_name};
 use crate::keyspace::{Events, OrderSlice};
-use crate::resp::{Args, Protocol, Span, encode};
+use crate::resp::{Args, OwnedArgs, Protocol, Span, encode};
 use crate::slot::{shard_of, slot_of};
 
 use super::replica::{Replica, Request};
@@ -61,14 +61,8 @@ impl Room {
     }
 
     fn ask_heard(&mut self, node: usize, line: &str, listener: &mut impl Listener) -> String {
-        let (mut buffer, mut spans) = (Vec::new(), Vec::new());
-        for word in line.split(' ') {
-            let start = buffer.len() as u32;
-            buffer.extend_from_slice(word.as_bytes());
-            let end = buffer.len() as u32;
-            spans.push(Span { start, end });
-        }
-        let args = Args::new(&buffer, &spans);
+        let words = OwnedArgs::new(line.split(' '));
+        let args = words.args();
         let now_ms = self.clock_of(node);
         let replicas = &mut self.nodes[node].replicas;
         let key = args.at(1).unwrap_or_default();

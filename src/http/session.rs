@@ -169,10 +169,7 @@ impl<'s> HttpSession<'s> {
             .map(|[name, password]| vec![b"AUTH", &name[..], password]);
         let mut bytes = Vec::new();
         for command in login.chain(commands.iter().cloned()) {
-            bytes.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
-            for arg in command {
-                crate::resp::encode_bulk(arg, &mut bytes);
-            }
+            crate::resp::encode_command(&command, &mut bytes);
         }
         // A request's headers are far smaller than what a socket takes without a reader.
         (&socket).write_all(&bytes)?;

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, Waker};
 
 use crate::config::{Consistency, Durability};
 
+use super::Reply;
 use super::call_queue::CallQueue;
 use super::error::Error;
-use super::parse::parse;
-use super::reply::Reply;
+use super::parse;
 use super::request::Request;
 use super::wait;
 

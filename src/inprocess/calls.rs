@@ -7,9 +7,9 @@ use std::task::{Context, Poll, Waker, ready};
 
 use crate::config::{Consistency, Durability};
 
+use super::Reply;
 use super::call::{Call, Pending, Stage};
 use super::error::Error;
-use super::reply::Reply;
 use super::wait;
 
 /// Calls that are sent together, from [`Node::execute_all`](crate::embed::Node::execute_all) and

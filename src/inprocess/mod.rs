@@ -25,8 +25,6 @@ mod call_queue;
 mod call_slots;
 mod calls;
 mod error;
-mod parse;
-mod reply;
 mod request;
 pub mod wait;
 
@@ -38,6 +36,6 @@ pub(crate) use call_queue::CallQueue;
 pub(crate) use call_slots::{CALL, CallSlots};
 pub use calls::Calls;
 pub use error::Error;
-pub use parse::parse;
-pub use reply::Reply;
 pub(crate) use request::Request;
+
+pub use crate::resp::{owned::Reply, parse};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::command::{Spec, by_id, resolve, split_with};
 use crate::config::{Consistency, Durability};
 use crate::limits::{BULK_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::resp::{Args, Span};
+use crate::resp::{Args, OwnedArgs};
 
 use super::error::Error;
 
@@ -46,8 +46,7 @@ const OF_SESSIONS: &[&str] = &[
 
 /// A request, with levels of its own where it has any.
 pub(crate) struct Request {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
+    args: OwnedArgs,
     /// Its command, where that has no name that somebody could say.
     pub internal: Option<&'static Spec>,
     pub consistency: Option<Consistency>,
@@ -68,33 +67,20 @@ impl Request {
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
         let refused = |why: &str| Err(Error::Command(format!("ERR {why}")));
-        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        let mut owned = OwnedArgs::default();
         for arg in args {
             let arg = arg.as_ref();
             // The log adds a length to each argument.
-            let logged_bytes = bytes.len() + arg.len() + 4 * spans.len();
+            let logged_bytes = owned.args().buffer().len() + arg.len() + 4 * owned.args().len();
             if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
                 return refused("an argument, or all of them together, are too large");
             }
-            let start = bytes.len() as u32;
-            bytes.extend_from_slice(arg);
-            spans.push(Span {
-                start,
-                end: bytes.len() as u32,
-            });
+            owned.push(arg);
         }
-        if spans.is_empty() {
+        if owned.args().is_empty() {
             return refused("a command has a name at least");
         }
-        Ok(Request {
-            bytes,
-            spans,
-            internal: None,
-            consistency: None,
-            durability: None,
-            proxied: None,
-            is_own: false,
-        })
+        Ok(Request::of(owned, None))
     }
 
     /// A command of this program's own, with its arguments.
@@ -102,30 +88,26 @@ impl Request {
     /// # Errors
     /// They are too large together.
     pub fn internal(id: u16, args: &[Vec<u8>]) -> Result<Request, Error> {
-        let (mut bytes, mut spans) = (Vec::new(), vec![Span { start: 0, end: 0 }]);
         if args.iter().map(Vec::len).sum::<usize>() > REQUEST_BYTES_MAX {
             let text = "ERR what is to be written together is too large";
             return Err(Error::Command(text.into()));
         }
-        for arg in args {
-            let start = bytes.len() as u32;
-            bytes.extend_from_slice(arg);
-            let end = bytes.len() as u32;
-            spans.push(Span { start, end });
-        }
-        Ok(Request {
-            bytes,
-            spans,
-            internal: by_id(id),
+        Ok(Request::of(OwnedArgs::unnamed(args), by_id(id)))
+    }
+
+    fn of(args: OwnedArgs, internal: Option<&'static Spec>) -> Request {
+        Request {
+            args,
+            internal,
             consistency: None,
             durability: None,
             proxied: None,
             is_own: false,
-        })
+        }
     }
 
     pub fn args(&self) -> Args<'_> {
-        Args::new(&self.bytes, &self.spans)
+        self.args.args()
     }
 
     /// Its command, where there is one: what is wrong with it is said by the engine.

@@ -4,7 +4,7 @@
 //! [`Events::PASSED_ON`](super::Events). Which command is told in which way stands in `command/propagation.rs`.
 
 use crate::merge::Batch;
-use crate::resp::{encode_array_header, encode_bulk};
+use crate::resp::encode_command;
 use crate::version::Version;
 
 /// Commands in the order in which one shard has run what they stand for.
@@ -35,10 +35,7 @@ impl Propagated {
 
     /// Adds a command on database `db` for the mutation of this version. O(bytes).
     pub fn put(&mut self, version: u64, db: u8, words: &[&[u8]]) {
-        encode_array_header(words.len(), &mut self.bytes);
-        for word in words {
-            encode_bulk(word, &mut self.bytes);
-        }
+        encode_command(words, &mut self.bytes);
         let end = self.bytes.len();
         let version = Version(version);
         self.commands.push(Place { version, db, end });

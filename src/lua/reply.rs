@@ -1,7 +1,7 @@
 //! Replies to values and values to replies, by Redis' rules.
 
 use crate::limits::SCRIPT_REPLY_DEPTH_MAX;
-use crate::resp::{Error, Protocol, Reply, format_double, parse_double, parse_int, reply_line};
+use crate::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
 
 use super::engine::place;
 use super::ffi::{Kind, Lua};
@@ -294,35 +294,27 @@ pub fn push_items<I: ExactSizeIterator>(
 
 /// The value of a reply that was encoded before. What is cut off or unknown is nil.
 fn push_encoded(lua: Lua, rest: &mut &[u8]) {
-    let Some((kind, text, used)) = reply_line(rest).filter(|_| lua.check_stack(6) != 0) else {
+    if rest.is_empty() || lua.check_stack(6) == 0 {
         return lua.push_nil();
-    };
-    *rest = rest.get(used..).unwrap_or_default();
-    let count = usize::try_from(parse_int(text).unwrap_or(-1));
-    match (kind, count) {
-        (b'+', _) => push_pair(lua, "ok", |lua| lua.push_bytes(text)),
-        (b'-', _) => super::errors::push(lua, text),
-        (b':', _) => lua.push_number(parse_int(text).unwrap_or(0) as f64),
-        (b'(', _) => push_pair(lua, "big_number", |lua| lua.push_bytes(text)),
-        (b'#', _) => lua.push_boolean(text == b"t"),
-        (b',', _) => push_pair(lua, "double", |lua| {
+    }
+    match Token::take(rest).unwrap_or(Token::Unknown) {
+        Token::Status(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text)),
+        Token::Error(text) => super::errors::push(lua, text),
+        Token::Int(text) => lua.push_number(parse_int(text).unwrap_or(0) as f64),
+        Token::BigNumber(text) => push_pair(lua, "big_number", |lua| lua.push_bytes(text)),
+        Token::Bool(value) => lua.push_boolean(value),
+        Token::Double(text) => push_pair(lua, "double", |lua| {
             lua.push_number(parse_double(text).unwrap_or(f64::NAN));
         }),
-        (b'$' | b'*', Err(_)) => lua.push_boolean(false),
-        (b'$' | b'=', Ok(length)) => {
-            let text = rest.get(..length).unwrap_or_default();
-            *rest = rest.get(length + 2..).unwrap_or_default();
-            match text.split_at_checked(4).filter(|_| kind == b'=') {
-                Some((format, text)) => push_verbatim(lua, &format[..3], text),
-                None => lua.push_bytes(text),
-            }
-        }
-        (b'*' | b'>', Ok(count)) => {
+        Token::NullBulk | Token::NullArray => lua.push_boolean(false),
+        Token::Verbatim(text) if text.len() >= 4 => push_verbatim(lua, &text[..3], &text[4..]),
+        Token::Bulk(text) | Token::Verbatim(text) => lua.push_bytes(text),
+        Token::Array(count) | Token::Push(count) => {
             push_items(lua, 0..count.min(rest.len()), true, |lua, _| {
                 push_encoded(lua, rest)
             });
         }
-        (b'~', Ok(count)) => push_pair(lua, "set", |lua| {
+        Token::Set(count) => push_pair(lua, "set", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
                 push_encoded(lua, rest);
@@ -330,7 +322,7 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
                 lua.set(-3);
             }
         }),
-        (b'%', Ok(count)) => push_pair(lua, "map", |lua| {
+        Token::Map(count) => push_pair(lua, "map", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
                 push_encoded(lua, rest);
@@ -338,6 +330,6 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
                 lua.set(-3);
             }
         }),
-        _ => lua.push_nil(),
+        Token::Null | Token::Unknown => lua.push_nil(),
     }
 }

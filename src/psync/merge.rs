@@ -4,7 +4,7 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::keyspace::Propagated;
 use crate::merge::Merge;
-use crate::resp::{Args, Decoder, encode_array_header, encode_bulk};
+use crate::resp::{Args, Decoder, encode_command};
 
 /// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
 /// `MULTI` that it is in.
@@ -192,8 +192,7 @@ fn with_args<R>(command: &[u8], look: impl FnOnce(Args<'_>) -> R) -> R {
 
 /// Appends a command.
 pub(super) fn put(words: &[&[u8]], out: &mut Vec<u8>) {
-    encode_array_header(words.len(), out);
-    words.iter().for_each(|word| encode_bulk(word, out));
+    encode_command(words, out);
 }
 
 #[cfg(test)]

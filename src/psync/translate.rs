@@ -7,7 +7,7 @@ use memchr::memmem;
 
 use crate::keyspace::Propagated;
 use crate::rdb::{Dialect, Form, Loss, Receiver, read_value, seal, version_of, write_value};
-use crate::resp::{parse_int, reply_line};
+use crate::resp::Token;
 use crate::value::EncodingLimits;
 
 use super::merge::{FIELD_EXPIRY, put};
@@ -74,18 +74,18 @@ pub(super) fn translate(
 
 /// Reads the words of the first command and returns its length. `None` at the end.
 fn split<'c>(commands: &'c [u8], words: &mut Vec<&'c [u8]>) -> Option<usize> {
-    let number = |at: usize| {
-        let (_, digits, used) = reply_line(commands.get(at..)?)?;
-        Some((usize::try_from(parse_int(digits)?).ok()?, at + used))
+    let mut rest = commands;
+    let Token::Array(count) = Token::take(&mut rest)? else {
+        return None;
     };
     words.clear();
-    let (count, mut at) = number(0)?;
     for _ in 0..count {
-        let (length, start) = number(at)?;
-        words.push(commands.get(start..start + length)?);
-        at = start + length + 2;
+        let Token::Bulk(word) = Token::take(&mut rest)? else {
+            return None;
+        };
+        words.push(word);
     }
-    Some(at)
+    Some(commands.len() - rest.len())
 }
 
 /// What replaces a `RESTORE` whose payload the receiver cannot read.

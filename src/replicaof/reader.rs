@@ -142,7 +142,7 @@ impl CommandReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp_client::encode;
+    use crate::resp::encode_command;
 
     fn read_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<(String, Option<Skipped>, u64)> {
         let mut reader = CommandReader {
@@ -171,12 +171,12 @@ mod tests {
     #[test]
     fn commands_over_a_limit_are_skipped_wherever_the_input_is_cut() {
         let mut stream = b"\nSET k v\r\n".to_vec();
-        encode(&["SET", "k", "eleven\r\n*1\n", "NX"], &mut stream);
-        encode(
+        encode_command(&["SET", "k", "eleven\r\n*1\n", "NX"], &mut stream);
+        encode_command(
             &["DEL", "0123456789", "0123456789", "0123456789"],
             &mut stream,
         );
-        encode(&["SET", "", "a\r\nb"], &mut stream);
+        encode_command(&["SET", "", "a\r\nb"], &mut stream);
         let expected = [
             (String::new(), None, 1),
             (String::new(), Some(Skipped::Inline), 9),

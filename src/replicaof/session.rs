@@ -125,7 +125,7 @@ fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Be
         false => ["PSYNC", "?", "-1"],
     };
     let mut bytes = Vec::new();
-    crate::resp_client::encode(&request, &mut bytes);
+    crate::resp::encode_command(&request, &mut bytes);
     remote.send(&bytes).map_err(|error| error.to_string())?;
     loop {
         let line = remote.line().map_err(|error| error.to_string())?;

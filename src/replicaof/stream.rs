@@ -10,8 +10,9 @@ use crate::command::is_of_no_database;
 use crate::limits::{
     DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
 };
+use crate::resp::encode_command;
 use crate::resp::parse_int;
-use crate::resp_client::{RespClient, encode};
+use crate::resp_client::RespClient;
 
 use super::batch::Batch;
 use super::reader::{CommandReader, Skipped};
@@ -242,7 +243,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
             Some(None) => self.reached.offset,
         };
         let mut request = Vec::new();
-        encode(&["REPLCONF", "ACK", &offset.to_string()], &mut request);
+        encode_command(&["REPLCONF", "ACK", &offset.to_string()], &mut request);
         remote.send(&request).map_err(disconnected)
     }
 }

@@ -116,6 +116,43 @@ impl<'a> Args<'a> {
     }
 }
 
+/// Arguments with a buffer of their own, for commands that did not arrive on a connection.
+#[derive(Default)]
+pub struct OwnedArgs {
+    buffer: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+impl OwnedArgs {
+    /// The words, the command's name first.
+    pub fn new(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+        OwnedArgs::default().with(words)
+    }
+
+    /// The words after an empty name, for a command that is identified by its id.
+    pub fn unnamed(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+        OwnedArgs::new([""]).with(words)
+    }
+
+    fn with(mut self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+        words.into_iter().for_each(|word| self.push(word.as_ref()));
+        self
+    }
+
+    #[inline]
+    pub fn push(&mut self, word: &[u8]) {
+        let start = self.buffer.len() as u32;
+        self.buffer.extend_from_slice(word);
+        let end = self.buffer.len() as u32;
+        self.spans.push(Span { start, end });
+    }
+
+    #[inline]
+    pub fn args(&self) -> Args<'_> {
+        Args::new(&self.buffer, &self.spans)
+    }
+}
+
 impl std::fmt::Debug for Args<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list()

@@ -93,6 +93,14 @@ pub fn encode_array_header(count: usize, out: &mut Vec<u8>) {
     header(b'*', count as i64, out);
 }
 
+/// A command as clients send it: an array of bulk strings.
+pub fn encode_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    encode_array_header(words.len(), out);
+    for word in words {
+        encode_bulk(word.as_ref(), out);
+    }
+}
+
 /// `-<text>\r\n`, line breaks in the text turned into blanks.
 pub fn encode_error(error: &Error, out: &mut Vec<u8>) {
     out.push(b'-');

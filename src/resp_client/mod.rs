@@ -19,11 +19,12 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use crate::limits::BULK_BYTES_MAX;
-use crate::resp::reply_bytes;
+use crate::resp::{encode_command, parse, reply_bytes};
 
 pub use endpoint::Endpoint;
-pub use reply::Reply;
 pub use url::Url;
+
+pub use crate::resp::owned::Reply;
 
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -44,23 +45,6 @@ pub struct RespClient {
     /// What came and was not taken.
     input: Vec<u8>,
     taken: usize,
-}
-
-/// Appends a request.
-pub fn encode<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
-    let mut digits = itoa::Buffer::new();
-    let mut head = |kind: u8, number: usize, out: &mut Vec<u8>| {
-        out.push(kind);
-        out.extend_from_slice(digits.format(number).as_bytes());
-        out.extend_from_slice(b"\r\n");
-    };
-    head(b'*', args.len(), out);
-    for arg in args {
-        let arg = arg.as_ref();
-        head(b'$', arg.len(), out);
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
 }
 
 impl RespClient {
@@ -105,7 +89,7 @@ impl RespClient {
     /// The connection's. An error that the server answers is an [`Reply`].
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
         let mut request = Vec::new();
-        encode(args, &mut request);
+        encode_command(args, &mut request);
         self.send(&request)?;
         self.reply()
     }
@@ -117,7 +101,7 @@ impl RespClient {
     pub fn reply(&mut self) -> io::Result<Reply> {
         let length = self.await_reply()?;
         let bytes = &self.input[self.taken..self.taken + length];
-        let answer = Reply::read(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        let answer = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
         self.taken += length;
         Ok(answer)
     }

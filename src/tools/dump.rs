@@ -32,10 +32,10 @@ impl Dump {
     pub fn read(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> Found {
         let mut content = match payload {
             Reply::Nil => return Found::Absent,
-            Reply::Text(payload) => payload,
+            Reply::Bytes(payload) => payload,
             other => return Found::Unreadable(format!("DUMP failed: {}", other.text())),
         };
-        let expires_at_ms = match expiry.int() {
+        let expires_at_ms = match expiry.as_int() {
             None => return Found::Unreadable(format!("its expiry is unknown: {}", expiry.text())),
             Some(-1) => 0,
             Some(..0) => return Found::Absent,
@@ -78,7 +78,7 @@ impl Dump {
             return Err(format!("XINFO failed: {why}"));
         }
         let id = |of: &Reply, name| -> Option<StreamId> { parse_id(&of.field(name)?.text()) };
-        let count = |of: &Reply, name| u64::try_from(of.field(name)?.int()?).ok();
+        let count = |of: &Reply, name| u64::try_from(of.field(name)?.as_int()?).ok();
         let (Some(Value::Stream(mut stream)), Some(mut added)) =
             (self.value(), count(&info, "entries-added"))
         else {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use crate::limits::RDB_PART_BYTES;
+use crate::resp::encode_command;
 use crate::resp::{Args, Decoded, Decoder, parse_int};
-use crate::resp_client::{Reply, RespClient, encode};
+use crate::resp_client::{Reply, RespClient};
 
 use super::status::Omissions;
 
@@ -119,7 +120,7 @@ impl Pipeline {
         self.finish()?;
         let (mut requests, mut count) = (Vec::new(), 0);
         for words in commands {
-            encode(&words, &mut requests);
+            encode_command(&words, &mut requests);
             count += 1;
         }
         self.remote.send(&requests).map_err(broken)?;
@@ -134,7 +135,7 @@ impl Pipeline {
     /// The connection's, or one of the server's that would come again and again.
     #[inline]
     pub fn push<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<(), String> {
-        encode(args, &mut self.bytes);
+        encode_command(args, &mut self.bytes);
         self.commands += 1;
         match self.bytes.len() < RDB_PART_BYTES {
             true => Ok(()),

@@ -11,7 +11,7 @@ use crate::keyspace::{ChangeSink, Keyspace};
 use crate::limits::DATABASES;
 use crate::rdb::{Dialect, Entry, read_value};
 use crate::replicaof::{absolute, append};
-use crate::resp::{Args, Reply, Span, parse_int};
+use crate::resp::{Args, OwnedArgs, Reply, parse_int};
 
 use super::loader::{Loader, damaged};
 use super::status::show_key;
@@ -102,14 +102,7 @@ impl Replay {
     }
 
     fn run_words<W: AsRef<[u8]>>(&mut self, db: u64, words: &[W]) -> Result<(), String> {
-        let (mut buffer, mut spans) = (Vec::new(), Vec::new());
-        for word in words {
-            let start = buffer.len() as u32;
-            buffer.extend_from_slice(word.as_ref());
-            let end = buffer.len() as u32;
-            spans.push(Span { start, end });
-        }
-        self.run(db, Args::new(&buffer, &spans))
+        self.run(db, OwnedArgs::new(words).args())
     }
 
     fn run(&mut self, db: u64, args: Args<'_>) -> Result<(), String> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::limits::DATABASES;
-use crate::resp_client::{Endpoint, Reply, RespClient, encode};
+use crate::resp::encode_command;
+use crate::resp_client::{Endpoint, Reply, RespClient};
 use crate::slot::{SLOTS, slot_of};
 
 use super::dump::{Dump, Found};
@@ -276,7 +277,7 @@ impl Servers {
         self.by_master(db, keys, |master, indexes| {
             let answers = master.call_each(&["EXISTS"], indexes.iter().map(|at| &keys[*at]))?;
             for (at, answer) in indexes.iter().zip(answers) {
-                found[*at] = answer.int() == Some(1);
+                found[*at] = answer.as_int() == Some(1);
             }
             Ok(())
         })?;
@@ -393,7 +394,7 @@ impl Master {
         let (count, mut requests) = (keys.len() * commands.len(), Vec::new());
         for key in keys {
             for command in commands {
-                encode(&[command.as_bytes(), key], &mut requests);
+                encode_command(&[command.as_bytes(), key], &mut requests);
             }
         }
         let sent = self.remote.send(&requests);
@@ -459,7 +460,7 @@ fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotRange> {
         return None;
     };
     let slot = |slot: &Reply| {
-        usize::try_from(slot.int()?)
+        usize::try_from(slot.as_int()?)
             .ok()
             .filter(|slot| *slot < SLOTS)
     };
@@ -472,7 +473,7 @@ fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotRange> {
         "" | "?" => seed.host.clone(),
         _ => host,
     };
-    (start <= end).then_some((start, end, host, u16::try_from(port.int()?).ok()?))
+    (start <= end).then_some((start, end, host, u16::try_from(port.as_int()?).ok()?))
 }
 
 /// A field of a reply to `INFO`.

@@ -1,7 +1,7 @@
 //! The same scripts against `redis-server`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::command::{Category, Flags, Keys, table};
 use crate::config::Config;
-use crate::resp::{Args, Protocol, encode_array_header, encode_bulk};
+use crate::resp::{Args, Protocol, encode_command, reply_bytes};
 use crate::rt::free_port::free_port;
 use crate::rt::skip::skip;
 
@@ -135,10 +135,7 @@ impl Connection {
     /// Sends one command; its reply is to be read.
     pub fn send(&mut self, args: Args<'_>) {
         let mut request = Vec::new();
-        encode_array_header(args.len(), &mut request);
-        for arg in args.iter_from(0) {
-            encode_bulk(arg, &mut request);
-        }
+        encode_command(&Vec::from_iter(args.iter_from(0)), &mut request);
         let sent = self.0.get_mut().write_all(&request);
         sent.expect("redis-server reads");
     }
@@ -146,38 +143,25 @@ impl Connection {
     /// The bytes of the next reply.
     pub fn reply(&mut self) -> Vec<u8> {
         let mut reply = Vec::new();
-        self.read(&mut reply);
-        reply
+        loop {
+            let (before, more) = (
+                reply.len(),
+                self.0.fill_buf().expect("redis-server answers"),
+            );
+            assert!(!more.is_empty(), "redis-server closed the connection");
+            reply.extend_from_slice(more);
+            let length = reply_bytes(&reply);
+            self.0.consume(length.unwrap_or(reply.len()) - before);
+            if let Some(length) = length {
+                reply.truncate(length);
+                return reply;
+            }
+        }
     }
 
     pub fn run_line(&mut self, line: &str) -> Vec<u8> {
         let decoder = words(line);
         self.run(Args::new(decoder.inline(), decoder.spans()))
-    }
-
-    fn read(&mut self, reply: &mut Vec<u8>) {
-        let start = reply.len();
-        let line = self.0.read_until(b'\n', reply);
-        line.expect("redis-server answers");
-        let kind = reply[start];
-        let count = || {
-            let line = &reply[start + 1..reply.len() - 2];
-            std::str::from_utf8(line).unwrap().parse::<i64>().unwrap()
-        };
-        match kind {
-            b'$' | b'=' => {
-                let length = count();
-                if length >= 0 {
-                    let end = reply.len();
-                    reply.resize(end + length as usize + 2, 0);
-                    let rest = self.0.read_exact(&mut reply[end..]);
-                    rest.expect("redis-server answers");
-                }
-            }
-            b'*' | b'~' | b'>' => (0..count()).for_each(|_| self.read(reply)),
-            b'%' => (0..2 * count()).for_each(|_| self.read(reply)),
-            _ => {}
-        }
     }
 }
 

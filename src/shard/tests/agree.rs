@@ -52,7 +52,7 @@ fn elements(bytes: &[u8]) -> Vec<&[u8]> {
     let mut at = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
     let mut found = Vec::new();
     while at < bytes.len() {
-        let length = length_of(&bytes[at..]);
+        let length = crate::resp::reply_bytes(&bytes[at..]).unwrap();
         found.push(&bytes[at..at + length]);
         at += length;
     }
@@ -63,20 +63,4 @@ fn sorted(bytes: &[u8]) -> Vec<&[u8]> {
     let mut found = elements(bytes);
     found.sort_unstable();
     found
-}
-
-/// Length in bytes of the reply at the start of `bytes`.
-fn length_of(bytes: &[u8]) -> usize {
-    let line = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
-    let number = || -> i64 {
-        let text = std::str::from_utf8(&bytes[1..line - 2]).unwrap();
-        text.parse().unwrap()
-    };
-    let count = match bytes[0] {
-        b'$' | b'=' if number() >= 0 => return line + number() as usize + 2,
-        b'*' | b'~' | b'>' => number().max(0),
-        b'%' => number() * 2,
-        _ => 0,
-    };
-    (0..count).fold(line, |at, _| at + length_of(&bytes[at..]))
 }

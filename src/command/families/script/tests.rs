@@ -3,17 +3,10 @@
 use crate::catalog::version;
 use crate::command::golden::Scene;
 use crate::command::{Flags, Route, Spec, public};
-use crate::resp::{Args, Span};
+use crate::resp::OwnedArgs;
 
 fn call(scene: &mut Scene, words: &[&str]) -> String {
-    let (mut buffer, mut spans) = (Vec::new(), Vec::new());
-    for word in words {
-        let start = buffer.len() as u32;
-        buffer.extend_from_slice(word.as_bytes());
-        let end = buffer.len() as u32;
-        spans.push(Span { start, end });
-    }
-    let reply = scene.run(Args::new(&buffer, &spans));
+    let reply = scene.run(OwnedArgs::new(words).args());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
 }
 

@@ -1,4 +1,4 @@
-//! The owned reply of a call.
+//! A parsed reply that owns its data: what in-process calls and the RESP client return.
 
 /// A command's reply, owning all of it. Shapes are those of RESP3: what is a map or a set there is
 /// one here.
@@ -18,7 +18,7 @@ pub enum Reply {
     /// Keys with their values, in the order of the reply.
     Map(Vec<(Reply, Reply)>),
     /// An error among other replies: of one command of a transaction. By itself, an error is an
-    /// [`Error`](crate::embed::Error).
+    /// [`Error`](crate::Error).
     Error(String),
 }
 
@@ -51,7 +51,7 @@ impl Reply {
         match self {
             Reply::Int(value) => Some(*value),
             Reply::Bool(value) => Some((*value).into()),
-            Reply::Bytes(bytes) => crate::resp::parse_int(bytes),
+            Reply::Bytes(bytes) => super::parse_int(bytes),
             _ => None,
         }
     }
