@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::catalog::{Phase, Reached, Source, version};
 use crate::clock;
-use crate::resp_client::{Reply, RespClient, await_file};
+use crate::resp_client::{Info, Reply, RespClient, await_file};
 
 use super::batch::Batch;
 use super::load::load;
@@ -114,7 +114,7 @@ fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
     let info = remote
         .call(&["INFO", "cluster"])
         .map_err(|error| error.to_string())?;
-    Ok(info.text().lines().any(|line| line == "cluster_enabled:1"))
+    Ok(Info::of(&info).is_cluster() == Some(true))
 }
 
 fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Begin, String> {

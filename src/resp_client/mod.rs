@@ -8,6 +8,7 @@
 //! Not done here: what is asked (`follow/`, `moving/`).
 
 mod endpoint;
+mod info;
 mod reply;
 mod url;
 
@@ -22,6 +23,7 @@ use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{encode_command, parse, reply_bytes};
 
 pub use endpoint::Endpoint;
+pub use info::Info;
 pub use url::Url;
 
 pub use crate::resp::owned::Reply;

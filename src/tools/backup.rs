@@ -57,7 +57,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
 /// Asks for the users and the cluster-wide settings. A refusal is an omission.
 fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, String> {
     let mut metadata = Metadata::default();
-    match source.call(&["ACL", "LIST"])?.ok() {
+    match source.link.call(&["ACL", "LIST"])?.ok() {
         Ok(lines) => {
             for line in lines.items() {
                 metadata.add_listed_user(line.bytes());
@@ -69,7 +69,7 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
                 .is_some_and(|major| major < ACL_SINCE) => {}
         Err(why) => omissions.add("list of users", || why),
     }
-    match source.call(&["CONFIG", "GET", "*"])?.ok() {
+    match source.link.call(&["CONFIG", "GET", "*"])?.ok() {
         Ok(pairs) => {
             for (name, _) in Catalog::default().settings() {
                 let mut pairs = pairs.items().chunks_exact(2);

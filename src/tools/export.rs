@@ -90,7 +90,7 @@ pub fn copy(
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
     let (product, mut progress) = (source.product, Progress::begin("exporting", 0));
-    let copied = backup_store::copy(&mut source.remote, target, &mut |item, copied| {
+    let copied = backup_store::copy(&mut source.link.remote, target, &mut |item, copied| {
         product.check(item, omissions);
         progress.tell(copied.keys, copied.bytes);
     })?;
@@ -155,7 +155,7 @@ fn rewrite(
     let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("cannot be written: {error}");
     let mut reader: FileReader<&mut RespClient> =
-        FileReader::new(&mut source.remote).map_err(damaged)?;
+        FileReader::new(&mut source.link.remote).map_err(damaged)?;
     let (dialect, mut progress) = (reader.dialect(), Progress::begin("exporting", 0));
     let (mut out, mut written) = (Vec::new(), Copied::default());
     loop {

@@ -6,12 +6,11 @@ use crate::clock;
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Dialect, Entry, Form, LeftOut, read_value, seal, version_for, write_value};
 use crate::replicaof::append;
-use crate::resp_client::{Reply, RespClient};
+use crate::resp_client::{Info, Reply, RespClient};
 use crate::value::{EncodingLimits, Value, ValueRef};
 
 use super::filter::Filter;
 use super::pipeline::Pipeline;
-use super::servers::info_field;
 use super::status::{Omissions, show_key};
 
 /// RDB type of a string.
@@ -258,8 +257,8 @@ impl Loader {
 
 /// `None` if the user may not ask.
 fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
-    let info = pipeline.call(&["INFO", "stats"])?.text();
-    Ok(info_field(&info, "evicted_keys").and_then(|count| count.parse().ok()))
+    let info = pipeline.call(&["INFO", "stats"])?;
+    Ok(Info::of(&info).number("evicted_keys").ok())
 }
 
 /// Old files hold empty collections, which Redis skips too.

@@ -37,6 +37,7 @@ mod import;
 mod input;
 mod json;
 mod json_read;
+mod link;
 mod loader;
 mod manifest;
 mod pieces;

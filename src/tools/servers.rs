@@ -6,10 +6,11 @@ use std::time::Duration;
 use crate::clock;
 use crate::limits::DATABASES;
 use crate::resp::encode_command;
-use crate::resp_client::{Endpoint, Reply, RespClient};
+use crate::resp_client::{Endpoint, Info, Reply};
 use crate::slot::{SLOTS, slot_of};
 
 use super::dump::{Dump, Found};
+use super::link::Link;
 use super::status::Omissions;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,8 +40,7 @@ pub struct Servers {
 }
 
 struct Master {
-    endpoint: Endpoint,
-    remote: RespClient,
+    link: Link,
     db: u64,
     /// `PEXPIRETIME` came with Redis 7.0.
     has_deadlines: bool,
@@ -77,7 +77,8 @@ impl Servers {
             owners: vec![Some(0); SLOTS],
             batch_keys: BATCH_KEYS_FIRST,
         };
-        if !first.is_cluster_node()? {
+        let info = Info::of(&first.link.call(&["INFO", "cluster"])?);
+        if !first.link.is_cluster_node(info.is_cluster())? {
             servers.masters.push(first);
             return Ok(servers);
         }
@@ -85,8 +86,8 @@ impl Servers {
         servers.owners.fill(None);
         for (start, end, host, port) in &servers.ranges {
             let mut known = servers.masters.iter();
-            let index =
-                known.position(|one| (&one.endpoint.host, one.endpoint.port) == (host, *port));
+            let index = known
+                .position(|one| (&one.link.endpoint.host, one.link.endpoint.port) == (host, *port));
             let index = index.unwrap_or(servers.masters.len());
             if index == servers.masters.len() {
                 let (host, port) = (host.clone(), *port);
@@ -129,7 +130,7 @@ impl Servers {
             problems.insert(format!("{unassigned} slots have no master"));
         }
         for master in &mut self.masters {
-            let nodes = master.call(&["CLUSTER", "NODES"])?.text();
+            let nodes = master.link.call(&["CLUSTER", "NODES"])?.text();
             if nodes.contains("->-") || nodes.contains("-<-") {
                 problems.insert("slots are being migrated".into());
             }
@@ -150,8 +151,8 @@ impl Servers {
     /// # Errors
     /// The connection's.
     pub fn is_stale_replica(&mut self) -> Result<bool, String> {
-        let info = self.masters[0].call(&["INFO", "replication"])?.text();
-        Ok(info_field(&info, "master_link_status") == Some("down"))
+        let info = self.masters[0].link.call(&["INFO", "replication"])?;
+        Ok(Info::of(&info).text("master_link_status") == "down")
     }
 
     /// The databases that may hold keys and that `wants` selects. One that cannot be read is an omission.
@@ -165,7 +166,7 @@ impl Servers {
     ) -> Result<BTreeSet<u64>, String> {
         let mut databases = BTreeSet::new();
         for master in &mut self.masters {
-            let info = master.call(&["INFO", "keyspace"])?.ok().ok();
+            let info = master.link.call(&["INFO", "keyspace"])?.ok().ok();
             let text = info.as_ref().map(Reply::text).unwrap_or_default();
             let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
             let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
@@ -192,7 +193,7 @@ impl Servers {
                 }
             }
             if !refused.is_empty() {
-                let (endpoint, doubt) = (&master.endpoint, info.map_or(", if any", |_| ""));
+                let (endpoint, doubt) = (&master.link.endpoint, info.map_or(", if any", |_| ""));
                 omissions.add_once(&format!(
                     "the keys of databases {refused:?} of {endpoint}{doubt}: SELECT is refused"
                 ));
@@ -208,14 +209,14 @@ impl Servers {
     pub fn libraries(&mut self, omissions: &mut Omissions) -> Result<Option<Libraries>, String> {
         let mut libraries = BTreeMap::new();
         for master in &mut self.masters {
-            let listed = master.call(&["FUNCTION", "LIST", "WITHCODE"])?;
+            let listed = master.link.call(&["FUNCTION", "LIST", "WITHCODE"])?;
             // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
             if let Reply::Error(why) = &listed
                 && (master.has_deadlines || !why.starts_with("ERR unknown command"))
             {
                 omissions.add_once(&format!(
                     "the functions of {}, if any: {why}",
-                    master.endpoint
+                    master.link.endpoint
                 ));
                 return Ok(None);
             }
@@ -230,7 +231,7 @@ impl Servers {
                     .or_insert_with(|| code.to_vec())
                     != code
                 {
-                    let example = || format!("'{name}' on {}", master.endpoint);
+                    let example = || format!("'{name}' on {}", master.link.endpoint);
                     omissions.add("function library that differs between the masters", example);
                 }
             }
@@ -252,9 +253,13 @@ impl Servers {
             let count = self.batch_keys.to_string();
             let mut words = vec!["SCAN", &scan.cursor, "COUNT", &count];
             words.extend(scan.pattern.iter().flat_map(|pattern| ["MATCH", pattern]));
-            let page = master.call(&words)?;
+            let page = master.link.call(&words)?;
             let [next, names] = page.items() else {
-                return Err(format!("{}: SCAN failed: {}", master.endpoint, page.text()));
+                return Err(format!(
+                    "{}: SCAN failed: {}",
+                    master.link.endpoint,
+                    page.text()
+                ));
             };
             keys.extend(names.items().iter().map(|name| name.bytes().to_vec()));
             cursor = next.text();
@@ -310,8 +315,8 @@ impl Servers {
                 if let Found::Key(dump) = &mut found[at]
                     && dump.lacks_stream_counters()
                 {
-                    let stream = master.call(&[b"XINFO", &b"STREAM"[..], &keys[at]])?;
-                    let groups = master.call(&[b"XINFO", &b"GROUPS"[..], &keys[at]])?;
+                    let stream = master.link.call(&[b"XINFO", &b"STREAM"[..], &keys[at]])?;
+                    let groups = master.link.call(&[b"XINFO", &b"GROUPS"[..], &keys[at]])?;
                     if let Err(why) = dump.add_stream_counters(stream, groups) {
                         found[at] = Found::Unreadable(why);
                     }
@@ -363,26 +368,20 @@ impl<'p> Scan<'p> {
 impl Master {
     fn connect(endpoint: Endpoint) -> Result<Master, String> {
         let mut master = Master {
-            remote: endpoint.connect(TIMEOUT)?,
-            endpoint,
+            link: Link::connect(endpoint, TIMEOUT)?,
             db: 0,
             has_deadlines: false,
         };
-        let probe = master.call(&["PEXPIRETIME", "probe"])?.text();
+        let probe = master.link.call(&["PEXPIRETIME", "probe"])?.text();
         if probe.starts_with("NOAUTH") {
             return Err(format!(
                 "{}: {probe} (--help has the options for credentials)",
-                master.endpoint
+                master.link.endpoint
             ));
         }
         // Only an error about the command counts: the key may be forbidden, or on another node.
         master.has_deadlines = !probe.to_ascii_lowercase().contains("pexpiretime");
         Ok(master)
-    }
-
-    fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Reply, String> {
-        let answer = self.remote.call(words);
-        answer.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     /// Pipelines each of the commands for each key.
@@ -397,9 +396,9 @@ impl Master {
                 encode_command(&[command.as_bytes(), key], &mut requests);
             }
         }
-        let sent = self.remote.send(&requests);
-        let answers = sent.and_then(|()| (0..count).map(|_| self.remote.reply()).collect());
-        answers.map_err(|error| format!("{}: {error}", self.endpoint))
+        let sent = self.link.remote.send(&requests);
+        let answers = sent.and_then(|()| (0..count).map(|_| self.link.remote.reply()).collect());
+        answers.map_err(|error| format!("{}: {error}", self.link.endpoint))
     }
 
     fn select(&mut self, db: u64) -> Result<bool, String> {
@@ -408,10 +407,10 @@ impl Master {
 
     fn try_select(&mut self, db: u64) -> Result<Selected, String> {
         if db != self.db
-            && let Err(why) = self.call(&["SELECT", &db.to_string()])?.ok()
+            && let Err(why) = self.link.call(&["SELECT", &db.to_string()])?.ok()
         {
             if !why.starts_with("ERR") && !why.starts_with("NOPERM") {
-                return Err(format!("{}: {why}", self.endpoint));
+                return Err(format!("{}: {why}", self.link.endpoint));
             }
             if why.contains("out of range") || why.contains("cluster mode") {
                 return Ok(Selected::NoSuchDatabase);
@@ -420,33 +419,21 @@ impl Master {
                 return Ok(Selected::Refused);
             }
             // A new connection is there without asking.
-            self.remote = self.endpoint.connect(TIMEOUT)?;
+            self.link.remote = self.link.endpoint.connect(TIMEOUT)?;
         }
         self.db = db;
         Ok(Selected::Yes)
     }
 
-    /// `INFO` may be forbidden, and `HELLO` came with Redis 6.
-    fn is_cluster_node(&mut self) -> Result<bool, String> {
-        let info = self.call(&["INFO", "cluster"])?.text();
-        if let Some(enabled) = info_field(&info, "cluster_enabled") {
-            return Ok(enabled == "1");
-        }
-        let hello = self.call(&["HELLO", "2"])?;
-        Ok(hello
-            .field("mode")
-            .is_some_and(|mode| mode.bytes() == b"cluster"))
-    }
-
     /// Sorted by slot.
     fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotRange>, String> {
-        let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
+        let slots = self.link.call(&["CLUSTER", "SLOTS"])?.ok();
         let slots =
-            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.endpoint))?;
+            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.link.endpoint))?;
         let ranges = slots.items().iter().map(|range| slot_range(range, seed));
         let ranges: Option<Vec<SlotRange>> = ranges.collect();
-        let mut ranges =
-            ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.endpoint))?;
+        let mut ranges = ranges
+            .ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.link.endpoint))?;
         ranges.sort();
         Ok(ranges)
     }
@@ -474,10 +461,4 @@ fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotRange> {
         _ => host,
     };
     (start <= end).then_some((start, end, host, u16::try_from(port.as_int()?).ok()?))
-}
-
-/// A field of a reply to `INFO`.
-pub fn info_field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    info.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

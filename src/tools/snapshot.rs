@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use crate::rdb::{FileReader, Item};
-use crate::resp_client::{Endpoint, Reply, RespClient, synchronize};
+use crate::resp_client::{Endpoint, Info, Reply, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
 
-use super::servers::info_field;
+use super::link::{Link, other_masters};
 use super::status::Omissions;
 
 /// How long the server may be silent. An older release sends nothing while it writes its checkpoint.
@@ -48,11 +48,10 @@ impl Product {
 
 /// A connection to the server whose data is copied.
 pub struct Source {
-    pub remote: RespClient,
+    pub link: Link,
     pub product: Product,
-    name: String,
     /// `None` if `INFO` was refused.
-    info: Option<String>,
+    info: Option<Info>,
 }
 
 impl Source {
@@ -62,17 +61,19 @@ impl Source {
     /// The connection's.
     pub fn connect(endpoint: &Endpoint, omissions: &mut Omissions) -> Result<Source, String> {
         let mut source = Source {
-            remote: endpoint.connect(TIMEOUT)?,
+            link: Link::connect(endpoint.clone(), TIMEOUT)?,
             product: Product::Other,
-            name: endpoint.to_string(),
             info: None,
         };
-        let eventual = match source.call(&["REPLCONF", EVENTUAL_DATABASES_QUERY, "?"])? {
+        let eventual = match source
+            .link
+            .call(&["REPLCONF", EVENTUAL_DATABASES_QUERY, "?"])?
+        {
             Reply::Error(_) => String::new(),
             // An older release accepts every option.
             answer if answer.bytes() == b"OK" => {
                 source.product = Product::OlderQuorate;
-                let answer = source.call(&["CONFIG", "GET", "eventual-databases"])?;
+                let answer = source.link.call(&["CONFIG", "GET", "eventual-databases"])?;
                 answer.items().get(1).map_or(String::new(), Reply::text)
             }
             answer => {
@@ -83,7 +84,13 @@ impl Source {
         if source.product != Product::Other {
             source.check_current(omissions)?;
         }
-        source.info = source.call(&["INFO"])?.ok().ok().map(|info| info.text());
+        source.info = source
+            .link
+            .call(&["INFO"])?
+            .ok()
+            .ok()
+            .as_ref()
+            .map(Info::of);
         source.check_eventual(&eventual, omissions);
         if source.product == Product::Other {
             source.check_cluster(omissions)?;
@@ -91,18 +98,9 @@ impl Source {
         Ok(source)
     }
 
-    /// Sends a command. An error reply is an [`Reply`].
-    ///
-    /// # Errors
-    /// The connection's.
-    pub fn call(&mut self, words: &[&str]) -> Result<Reply, String> {
-        let answer = self.remote.call(words);
-        answer.map_err(|error| format!("{}: {error}", self.name))
-    }
-
     /// A node answers a read once it has applied every acknowledged write, so the snapshot then has them all.
     fn check_current(&mut self, omissions: &mut Omissions) -> Result<(), String> {
-        if let Reply::Error(why) = self.call(&["DBSIZE"])?
+        if let Reply::Error(why) = self.link.call(&["DBSIZE"])?
             && !why.starts_with("NOPERM")
         {
             omissions.add("recent writes, if this node lags behind", || why);
@@ -114,9 +112,9 @@ impl Source {
         for db in databases.split_whitespace() {
             let keys = match &self.info {
                 None => Some("keys=unknown"),
-                Some(info) => {
-                    info_field(info, &format!("db{db}")).and_then(|all| all.split(',').next())
-                }
+                Some(info) => info
+                    .field(&format!("db{db}"))
+                    .and_then(|all| all.split(',').next()),
             };
             if let Some(keys) = keys {
                 let reason = "eventual database (its keys are in no snapshot)";
@@ -127,20 +125,15 @@ impl Source {
 
     /// A node of a Redis Cluster has only the keys of its shard.
     fn check_cluster(&mut self, omissions: &mut Omissions) -> Result<(), String> {
-        let is_cluster = match &self.info {
-            Some(info) => info_field(info, "cluster_enabled") == Some("1"),
-            // Every user may send `HELLO`.
-            None => {
-                let hello = self.call(&["HELLO", "2"])?;
-                let mut pairs = hello.items().chunks_exact(2);
-                pairs.any(|pair| pair[0].bytes() == b"mode" && pair[1].bytes() == b"cluster")
-            }
-        };
-        if is_cluster {
+        let from_info = self
+            .info
+            .as_ref()
+            .map(|info| info.is_cluster() == Some(true));
+        if self.link.is_cluster_node(from_info)? {
             let reason = "other shard of this Redis Cluster";
-            match self.call(&["CLUSTER", "NODES"])?.ok() {
+            match self.link.call(&["CLUSTER", "NODES"])?.ok() {
                 Ok(nodes) => {
-                    for address in other_shards(&nodes.text()) {
+                    for address in other_masters(&nodes.text()) {
                         omissions.add(reason, || address.into());
                     }
                 }
@@ -152,14 +145,14 @@ impl Source {
 
     /// That of Redis which the server claims. `None` if `INFO` was refused.
     pub fn major_version(&self) -> Option<u32> {
-        let version = info_field(self.info.as_ref()?, "redis_version")?;
+        let version = self.info.as_ref()?.field("redis_version")?;
         version.split('.').next()?.parse().ok()
     }
 
     /// Whether a Valkey may have hashes with expiring fields, which it sends only in its own dialect.
     pub fn may_need_valkey_dialect(&self) -> bool {
         self.info.as_ref().is_none_or(|info| {
-            let mut counts = info.split(['\r', '\n', ',']);
+            let mut counts = info.0.split(['\r', '\n', ',']);
             counts.any(|count| {
                 let count = count.strip_prefix("keys_with_volatile_items=");
                 count.is_some_and(|count| count != "0")
@@ -167,51 +160,21 @@ impl Source {
         })
     }
 
-    /// Sends `SYNC` and returns the RDB version of the file that `remote` then delivers.
+    /// Sends `SYNC` and returns the RDB version of the file that `link` then delivers.
     ///
     /// # Errors
     /// The server refuses, or sends no file that this build reads.
     pub fn sync(&mut self, accepts_valkey_dialect: bool) -> Result<u16, String> {
         if accepts_valkey_dialect && self.product == Product::Other {
             // Redis refuses the option.
-            self.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
+            self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
         }
-        let named = |why: &dyn std::fmt::Display| format!("{}: {why}", self.name);
-        synchronize(&mut self.remote).map_err(|why| named(&why))?;
-        while self.remote.pending().len() < HEADER_BYTES {
-            self.remote.fill().map_err(|error| named(&error))?;
+        let named = |why: &dyn std::fmt::Display| format!("{}: {why}", self.link.endpoint);
+        synchronize(&mut self.link.remote).map_err(|why| named(&why))?;
+        while self.link.remote.pending().len() < HEADER_BYTES {
+            self.link.remote.fill().map_err(|error| named(&error))?;
         }
-        let header = FileReader::new(&self.remote.pending()[..HEADER_BYTES]);
+        let header = FileReader::new(&self.link.remote.pending()[..HEADER_BYTES]);
         Ok(header.map_err(|damage| named(&damage))?.version())
-    }
-}
-
-/// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.
-fn other_shards(nodes: &str) -> Vec<&str> {
-    let nodes: Vec<Vec<&str>> = nodes.lines().map(|one| one.split(' ').collect()).collect();
-    let own = nodes.iter().find_map(|node| match node[..] {
-        [id, _, flags, master, ..] if flags.contains("myself") => Some([id, master]),
-        _ => None,
-    });
-    let others = nodes.iter().filter_map(|node| match node[..] {
-        [id, address, _, _, _, _, _, _, _slots, ..] if own.is_none_or(|own| !own.contains(&id)) => {
-            address.split('@').next()
-        }
-        _ => None,
-    });
-    others.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replica_has_the_keys_of_its_master_only() {
-        let nodes = "a 10.0.0.1:1@2 master - 0 0 1 connected 0-99\n\
-                     b 10.0.0.2:1@2 myself,slave a 0 0 1 connected\n\
-                     c 10.0.0.3:1@2 master - 0 0 2 connected 100-16383\n\
-                     d 10.0.0.4:1@2 master - 0 0 3 connected\n";
-        assert_eq!(other_shards(nodes), ["10.0.0.3:1"]);
     }
 }

@@ -1,33 +1,11 @@
 //! What has to be true of both servers for a cutover, judged by their `INFO`.
 
-use std::collections::HashMap;
 use std::time::Duration;
+
+use crate::resp_client::Info;
 
 /// Bytes of the `PING` that a master sends to its replicas, at most once a second, also while it is paused.
 const PING_BYTES: u64 = 14;
-
-/// The fields of an `INFO` reply.
-pub struct Info(HashMap<String, String>);
-
-impl Info {
-    pub fn parse(text: &str) -> Info {
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        let owned = fields.map(|(name, value)| (name.into(), value.trim().into()));
-        Info(owned.collect())
-    }
-
-    /// Empty where the field is missing.
-    pub fn text(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
-    /// # Errors
-    /// The field is missing.
-    pub fn number(&self, name: &str) -> Result<u64, String> {
-        let number = self.text(name).parse();
-        number.map_err(|_| format!("INFO replication has no {name}"))
-    }
-}
 
 /// Why a cutover is refused.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,20 +125,6 @@ pub fn over_memory_limit(memory: &Info) -> Option<String> {
     ))
 }
 
-/// The addresses of the other masters that own slots, from `CLUSTER NODES`.
-pub fn other_masters(nodes: &str) -> Vec<&str> {
-    let masters = nodes.lines().filter_map(|line| {
-        let words: Vec<&str> = line.split(' ').collect();
-        // Slots follow the eight fixed fields.
-        let [_, address, flags, _, _, _, _, _, _, ..] = words[..] else {
-            return None;
-        };
-        let is_other = !flags.split(',').any(|flag| flag == "myself");
-        address.split('@').next().filter(|_| is_other)
-    });
-    masters.collect()
-}
-
 /// Whether a source whose offset went from `before` to `after` in this time can have sent only pings.
 pub fn is_idle(before: u64, after: u64, elapsed: Duration) -> bool {
     after.checked_sub(before).is_some_and(|bytes| {
@@ -178,14 +142,5 @@ mod tests {
         assert!(idle(100, 0) && idle(114, 0) && idle(128, 1000));
         // A short SET has the length of two pings.
         assert!(!idle(128, 900) && !idle(127, 9000) && !idle(86, 9000));
-    }
-
-    #[test]
-    fn replicas_and_masters_without_slots_have_no_keys_of_their_own() {
-        let nodes = "a h:1@2 myself,master - 0 0 1 connected 0-99\n\
-                     b h:3@4,name master,fail - 0 0 2 disconnected 100-199 300\n\
-                     c h:5@6 slave a 0 0 1 connected\n\
-                     d h:7@8 master - 0 0 0 connected\n";
-        assert_eq!(other_masters(nodes), ["h:3"]);
     }
 }

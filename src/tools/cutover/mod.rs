@@ -13,15 +13,13 @@ mod checks;
 
 use std::time::{Duration, Instant};
 
-use crate::resp_client::{Endpoint, Reply, RespClient};
+use crate::resp_client::{Endpoint, Reply};
 
 use super::arguments::Arguments;
+use super::link::{Link, other_masters};
 use super::status::{ALLOW_PARTIAL, Failure};
 
-use checks::{
-    Info, Refusal, check_history, check_link, dropped_writes, is_idle, other_masters,
-    over_memory_limit,
-};
+use checks::{Refusal, check_history, check_link, dropped_writes, is_idle, over_memory_limit};
 
 const USAGE: &str = "\
 usage: quorate cutover SOURCE TARGET
@@ -45,37 +43,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Errors after which a command has certainly not run.
 const REJECTIONS: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
 
-struct Server {
-    endpoint: Endpoint,
-    remote: RespClient,
-}
-
-impl Server {
-    fn connect(endpoint: Endpoint) -> Result<Server, String> {
-        let remote = endpoint.connect(TIMEOUT)?;
-        Ok(Server { endpoint, remote })
-    }
-
-    /// An error reply is an [`Reply`].
-    fn call(&mut self, words: &[&str]) -> Result<Reply, String> {
-        let answer = self.remote.call(words);
-        answer.map_err(|error| format!("{}: {error}", self.endpoint))
-    }
-
-    fn ask(&mut self, words: &[&str]) -> Result<String, String> {
-        let answer = self.call(words)?.ok();
-        let answer = answer.map_err(|error| format!("{}: {}: {error}", self.endpoint, words[0]))?;
-        Ok(answer.text())
-    }
-
-    fn info(&mut self, section: &str) -> Result<Info, String> {
-        Ok(Info::parse(&self.ask(&["INFO", section])?))
-    }
-}
-
 struct Cutover {
-    source: Server,
-    target: Server,
+    source: Link,
+    target: Link,
     /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the
     /// offset, which prove that everything has arrived, but not the state of the link.
     asks_leader: bool,
@@ -96,8 +66,8 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     let source = arguments.source(&arguments.words[0])?;
     let target = arguments.endpoint(&arguments.words[1])?;
     let mut cutover = Cutover {
-        source: Server::connect(source.clone())?,
-        target: Server::connect(target.clone())?,
+        source: Link::connect(source.clone(), TIMEOUT)?,
+        target: Link::connect(target.clone(), TIMEOUT)?,
         asks_leader: true,
         hold,
         allows_partial: arguments.has(ALLOW_PARTIAL),
@@ -167,11 +137,14 @@ impl Cutover {
         }
         let leader = Endpoint::parse(address).and_then(|Endpoint { host, port, .. }| {
             let endpoint = self.target.endpoint.clone();
-            let mut leader = Server::connect(Endpoint {
-                host,
-                port,
-                ..endpoint
-            })?;
+            let mut leader = Link::connect(
+                Endpoint {
+                    host,
+                    port,
+                    ..endpoint
+                },
+                TIMEOUT,
+            )?;
             // Behind address translation, another server may have that address.
             match leader.info("raft")?.text("raft_cluster_id") == raft.text("raft_cluster_id") {
                 true => Ok(leader),
@@ -222,7 +195,7 @@ impl Cutover {
 
     /// What the source lacks itself, as one master of a Redis Cluster.
     fn other_shards(&mut self) -> Result<Option<String>, String> {
-        if self.source.info("cluster")?.text("cluster_enabled") != "1" {
+        if self.source.info("cluster")?.is_cluster() != Some(true) {
             return Ok(None);
         }
         let others = match self.source.call(&["CLUSTER", "NODES"])?.ok() {
@@ -272,7 +245,7 @@ impl Cutover {
     fn abort(&self, why: &str) -> String {
         let source = &self.source.endpoint;
         // The first connection may be broken, or owe a reply.
-        let connected = Server::connect(source.clone());
+        let connected = Link::connect(source.clone(), TIMEOUT);
         match connected.and_then(|mut server| server.ask(&["CLIENT", "UNPAUSE"])) {
             Ok(_) => format!("{why}\nNothing was switched: {source} takes writes as before."),
             Err(error) => format!(

@@ -1,0 +1,34 @@
+//! Reads a server's `INFO`.
+
+use super::Reply;
+
+/// The text of a reply to `INFO`. If that was refused, it has no fields.
+pub struct Info(pub String);
+
+impl Info {
+    pub fn of(reply: &Reply) -> Info {
+        Info(reply.text())
+    }
+
+    pub fn field(&self, name: &str) -> Option<&str> {
+        let mut lines = self.0.lines();
+        lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+    }
+
+    /// Empty if the field is missing.
+    pub fn text(&self, name: &str) -> &str {
+        self.field(name).unwrap_or_default()
+    }
+
+    /// # Errors
+    /// The field is missing.
+    pub fn number(&self, name: &str) -> Result<u64, String> {
+        let number = self.text(name).parse();
+        number.map_err(|_| format!("INFO replication has no {name}"))
+    }
+
+    /// Whether the server is a Redis Cluster node, if it says so.
+    pub fn is_cluster(&self) -> Option<bool> {
+        Some(self.field("cluster_enabled")? == "1")
+    }
+}

@@ -1,0 +1,78 @@
+//! A tool's connection to one server. Its errors name the server.
+
+use std::time::Duration;
+
+use crate::resp_client::{Endpoint, Info, Reply, RespClient};
+
+pub struct Link {
+    pub endpoint: Endpoint,
+    pub remote: RespClient,
+}
+
+impl Link {
+    pub fn connect(endpoint: Endpoint, timeout: Duration) -> Result<Link, String> {
+        let remote = endpoint.connect(timeout)?;
+        Ok(Link { endpoint, remote })
+    }
+
+    /// Sends a command. An error reply is a [`Reply`].
+    pub fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Reply, String> {
+        let reply = self.remote.call(words);
+        reply.map_err(|error| format!("{}: {error}", self.endpoint))
+    }
+
+    /// Sends a command and returns the text of its reply. An error reply is an `Err`.
+    pub fn ask(&mut self, words: &[&str]) -> Result<String, String> {
+        let reply = self.call(words)?.ok();
+        let reply = reply.map_err(|error| format!("{}: {}: {error}", self.endpoint, words[0]))?;
+        Ok(reply.text())
+    }
+
+    /// Whether the server is a Redis Cluster node. `from_info` is unknown if `INFO` is forbidden; every user may
+    /// send `HELLO`, which came with Redis 6.
+    pub fn is_cluster_node(&mut self, from_info: Option<bool>) -> Result<bool, String> {
+        if let Some(is_cluster) = from_info {
+            return Ok(is_cluster);
+        }
+        let hello = self.call(&["HELLO", "2"])?;
+        Ok(hello.field("mode").map(Reply::bytes) == Some(b"cluster"))
+    }
+
+    /// A section of `INFO`. A refusal is an `Err`.
+    pub fn info(&mut self, section: &str) -> Result<Info, String> {
+        self.ask(&["INFO", section]).map(Info)
+    }
+}
+
+/// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.
+pub fn other_masters(nodes: &str) -> Vec<&str> {
+    let nodes: Vec<Vec<&str>> = nodes.lines().map(|one| one.split(' ').collect()).collect();
+    let own = nodes.iter().find_map(|node| match node[..] {
+        [id, _, flags, master, ..] if flags.contains("myself") => Some([id, master]),
+        _ => None,
+    });
+    let others = nodes.iter().filter_map(|node| match node[..] {
+        [id, address, _, _, _, _, _, _, _slots, ..] if own.is_none_or(|own| !own.contains(&id)) => {
+            address.split('@').next()
+        }
+        _ => None,
+    });
+    others.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_masters_are_those_with_slots_of_another_shard() {
+        let nodes = "a h:1@2 master - 0 0 1 connected 0-99\n\
+                     b h:3@4,name master,fail - 0 0 2 disconnected 100-199 300\n\
+                     c h:5@6 slave a 0 0 1 connected\n\
+                     d h:7@8 master - 0 0 0 connected\n";
+        for own in ["h:1@2 ", "h:5@6 "] {
+            let nodes = nodes.replace(own, &format!("{own}myself,"));
+            assert_eq!(other_masters(&nodes), ["h:3"]);
+        }
+    }
+}
