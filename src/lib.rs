@@ -152,6 +152,7 @@ pub mod error;
 mod escape;
 #[doc(hidden)]
 pub mod glob;
+mod http_client;
 #[doc(hidden)]
 pub mod layout;
 #[doc(hidden)]

@@ -18,13 +18,11 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
 };
-use reqwest::redirect::Policy;
 use reqwest::{Body, Client};
 use rustls::ClientConfig;
 
+use crate::http_client;
 use crate::tls;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a request may take until its response begins. A whole part is uploaded in that time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -55,10 +53,7 @@ impl Transport {
             Err(why) if uri.scheme_str() == Some("https") => return Err(why.clone().into()),
             Err(_) => tls::client_without_authorities()?,
         };
-        let mut builder = Client::builder()
-            .tls_backend_preconfigured(ClientConfig::clone(&tls))
-            .connect_timeout(CONNECT_TIMEOUT)
-            .redirect(Policy::none());
+        let mut builder = http_client::builder(&tls);
         if uri.host().is_some_and(is_instance_local) {
             builder = builder.no_proxy();
         }
@@ -95,7 +90,7 @@ impl HttpService for Transport {
     }
 }
 
-/// Classifies an error for retries. Its causes go into the text, because `reqwest` names only the stage that failed.
+/// Classifies an error for retries.
 fn failed(error: reqwest::Error) -> HttpError {
     let kind = if error.is_builder() {
         HttpErrorKind::Unknown
@@ -104,10 +99,7 @@ fn failed(error: reqwest::Error) -> HttpError {
     } else {
         HttpErrorKind::Interrupted
     };
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
-    let causes: Vec<String> = causes.map(ToString::to_string).collect();
-    HttpError::new_boxed(kind, causes.join(": ").into())
+    HttpError::new_boxed(kind, http_client::describe(error).into())
 }
 
 #[cfg(test)]

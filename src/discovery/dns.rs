@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-use super::{Discover, PATIENCE};
+use super::{Discover, TIMEOUT};
 
 const A: u16 = 1;
 const AAAA: u16 = 28;
@@ -145,7 +145,7 @@ fn ask(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, String>
     let is_cut = answer.get(2).is_some_and(|flags| flags & 2 != 0);
     if is_cut {
         let mut stream = TcpStream::connect_timeout(&server, TRY).map_err(text)?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(text)?;
+        stream.set_read_timeout(Some(TIMEOUT)).map_err(text)?;
         let length = (question.len() as u16).to_be_bytes();
         stream
             .write_all(&[&length[..], &question].concat())

@@ -3,24 +3,21 @@
 //!
 //! It needs a service account that may list them in its own namespace.
 
-use std::io::{Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::tls::authorities;
+use crate::http_client;
+use crate::tls;
 
-use super::{Discover, PATIENCE};
+use super::{Discover, TIMEOUT};
 
 /// Where Kubernetes puts what a pod needs to ask it something.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Bytes of an answer: a slice has at most 1000 addresses.
-const ANSWER_BYTES_MAX: u64 = 8 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub struct Slices {
     selector: String,
@@ -70,65 +67,48 @@ impl Slices {
         Ok(text.trim().to_string())
     }
 
-    /// The answer to a request for the slices. Token and authorities are read each time: they are renewed.
-    fn ask(&self) -> Result<Vec<u8>, String> {
+    /// Lists the slices, and returns the status and body. The token and CA file rotate, so they are read each time.
+    fn list(&self) -> Result<(u16, Vec<u8>), String> {
+        const ESCAPED: &AsciiSet = &CONTROLS.add(b'=').add(b'/').add(b',');
         let (token, namespace) = (self.read("token")?, self.read("namespace")?);
-        let text = |error: std::io::Error| format!("{}: {error}", self.server);
-        let authorities = authorities(Some(&self.account.join("ca.crt")), None)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| error.to_string())?;
-        let config = config
-            .with_root_certificates(authorities)
-            .with_no_client_auth();
-        let host = self
-            .server
-            .rsplit_once(':')
-            .map_or("", |(host, _)| host)
-            .trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_string()).map_err(|error| error.to_string())?;
-        let mut addresses = self.server.to_socket_addrs().map_err(text)?;
-        let address = addresses.next().ok_or("the server has no address")?;
-        let stream = TcpStream::connect_timeout(&address, PATIENCE).map_err(text)?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(text)?;
-        stream.set_write_timeout(Some(PATIENCE)).map_err(text)?;
-        let connection =
-            ClientConnection::new(config.into(), name).map_err(|error| error.to_string())?;
-        let mut stream = StreamOwned::new(connection, stream);
-        let selector = self
-            .selector
-            .replace('=', "%3D")
-            .replace('/', "%2F")
-            .replace(',', "%2C");
-        // By HTTP/1.0 the answer comes in one piece and ends with the connection.
-        let request = format!(
-            "GET /apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector} \
-             HTTP/1.0\r\nHost: {host}\r\nAuthorization: Bearer {token}\r\nAccept: application/json\r\n\r\n"
+        let tls = tls::client(Some(&self.account.join("ca.crt")), None, None)?;
+        let (server, selector) = (&self.server, utf8_percent_encode(&self.selector, ESCAPED));
+        let url = format!(
+            "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector}"
         );
-        stream.write_all(request.as_bytes()).map_err(text)?;
-        let mut answer = Vec::new();
-        let read = stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer);
-        // Some end without a last word of TLS: whether all came is seen by the JSON.
-        match read {
-            Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => Err(text(error)),
-            _ => Ok(answer),
-        }
+        let exchange = async {
+            let client = http_client::builder(&tls).no_proxy().read_timeout(TIMEOUT);
+            let request = client.build()?.get(url).bearer_auth(token);
+            let mut response = request.header("accept", "application/json").send().await?;
+            let mut body = Vec::new();
+            // A truncated body fails as JSON.
+            while body.len() < RESPONSE_BYTES_MAX
+                && let Some(chunk) = response.chunk().await?
+            {
+                body.extend_from_slice(&chunk);
+            }
+            Ok((response.status().as_u16(), body))
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let response = runtime
+            .map_err(|error| error.to_string())?
+            .block_on(exchange);
+        response.map_err(|error| format!("{server}: {}", http_client::describe(error)))
     }
 }
 
 impl Discover for Slices {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        let answer = self.ask()?;
-        let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-        let (head, body) = answer.split_at(end.ok_or("no answer")? + 4);
-        let status = String::from_utf8_lossy(head);
-        let status = status.split(' ').nth(1).unwrap_or_default();
+        let (status, body) = self.list()?;
         let value: Value =
-            serde_json::from_slice(body).map_err(|error| format!("{status}: {error}"))?;
-        if status != "200" {
+            serde_json::from_slice(&body).map_err(|error| format!("{status}: {error}"))?;
+        if status != 200 {
             let why = value["message"].as_str().unwrap_or_default();
-            return Err(format!("the API server answers {status}: {why}"));
+            return Err(format!(
+                "the Kubernetes API server returned {status}: {why}"
+            ));
         }
         Ok(addresses(&value))
     }
@@ -149,10 +129,11 @@ fn addresses(list: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{Read, Write};
     use std::net::TcpListener;
-    use std::sync::mpsc;
+    use std::sync::{Arc, mpsc};
 
-    use rustls::{ServerConfig, ServerConnection};
+    use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
     const ANSWER: &str = r#"{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"9"},
         "items":[{"metadata":{"name":"quorate-x"},"addressType":"IPv4","ports":[{"name":"redis","port":6379,"protocol":"TCP"}],
@@ -185,7 +166,7 @@ mod tests {
                 let mut request = vec![0; 4096];
                 let length = stream.read(&mut request).unwrap();
                 let request = String::from_utf8_lossy(&request[..length]).into_owned();
-                let (status, body) = match request.contains("Authorization: Bearer s3cret\r\n") {
+                let (status, body) = match request.contains("authorization: Bearer s3cret\r\n") {
                     true => ("200 OK", ANSWER),
                     false => (
                         "401 Unauthorized",
@@ -215,7 +196,7 @@ mod tests {
             slices.look(),
             Ok(vec!["10.1.0.4".into(), "10.1.0.5".into()])
         );
-        let asked = "GET /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dquorate HTTP/1.0\r\n";
+        let asked = "GET /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dquorate HTTP/1.1\r\n";
         assert!(requests.recv().unwrap().starts_with(asked));
         std::fs::write(path.join("token"), "old").unwrap();
         assert!(slices.look().unwrap_err().contains("401: Unauthorized"));

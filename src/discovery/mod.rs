@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_SELDOM: Duration = Duration::from_secs(10);
 
 /// How long the other end of a source may take to say something.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Addresses that one source may name: a cluster has far fewer nodes.
 const ADDRESSES_MAX: usize = 1000;

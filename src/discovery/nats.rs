@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::address::NodeAddress;
 
-use super::{ADDRESSES_MAX, Discover, PATIENCE};
+use super::{ADDRESSES_MAX, Discover, TIMEOUT};
 
 const PORT: u16 = 4222;
 
@@ -76,9 +76,9 @@ impl Subject {
         let text = |error: std::io::Error| format!("{}: {error}", self.server);
         let mut addresses = self.server.to_socket_addrs().map_err(text)?;
         let address = addresses.next().ok_or("the server has no address")?;
-        let mut stream = TcpStream::connect_timeout(&address, PATIENCE).map_err(text)?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(text)?;
-        stream.set_write_timeout(Some(PATIENCE)).map_err(text)?;
+        let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).map_err(text)?;
+        stream.set_read_timeout(Some(TIMEOUT)).map_err(text)?;
+        stream.set_write_timeout(Some(TIMEOUT)).map_err(text)?;
         let (name, password) = self.login.clone().unzip();
         let options = json!({ "verbose": false, "pedantic": false, "name": "quorate", "user": name, "pass": password });
         let greeting = format!("CONNECT {options}\r\nSUB {} 1\r\nPING\r\n", self.subject);
@@ -90,7 +90,7 @@ impl Subject {
     fn listen(&mut self, connection: &mut BufReader<TcpStream>) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < TIMEOUT {
             connection
                 .get_ref()
                 .set_read_timeout(Some(LISTEN))
@@ -110,7 +110,7 @@ impl Subject {
             }
             connection
                 .get_ref()
-                .set_read_timeout(Some(PATIENCE))
+                .set_read_timeout(Some(TIMEOUT))
                 .map_err(text)?;
             let mut line = String::new();
             connection

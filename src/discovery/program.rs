@@ -4,7 +4,7 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{Discover, PATIENCE};
+use super::{Discover, TIMEOUT};
 
 /// Bytes that are read of what it writes.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
@@ -48,7 +48,7 @@ impl Discover for Program {
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {
                 Some(status) => break status,
-                None if begun.elapsed() > PATIENCE => return Err("it does not end".into()),
+                None if begun.elapsed() > TIMEOUT => return Err("it does not end".into()),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
@@ -57,7 +57,7 @@ impl Discover for Program {
         }
         // What it has started may still hold its output.
         while !read.is_finished() {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 return Err("its output does not end".into());
             }
             std::thread::sleep(Duration::from_millis(1));

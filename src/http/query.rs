@@ -110,25 +110,14 @@ impl Manner {
 /// # Errors
 /// A `%` without two digits.
 pub fn decode(text: &str) -> Result<Vec<u8>, Refusal> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, others)) = rest.split_first() {
-        rest = others;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let digits = others.split_at_checked(2);
-        let value = digits.and_then(|(digits, others)| {
-            rest = others;
-            let is_hex = digits.iter().all(u8::is_ascii_hexdigit);
-            let digits = std::str::from_utf8(digits).ok().filter(|_| is_hex)?;
-            u8::from_str_radix(digits, 16).ok()
-        });
-        let wrong = || Refusal::bad_request("a % in the address has no two digits behind it");
-        bytes.push(value.ok_or_else(wrong)?);
+    // The library would pass a malformed escape through.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    match text.split('%').skip(1).all(is_escape) {
+        true => Ok(percent_encoding::percent_decode_str(text).collect()),
+        false => Err(Refusal::bad_request(
+            "invalid percent-encoding in the URL: % needs two hex digits",
+        )),
     }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ const RANKS: &[(&str, u32)] = &[
     ("error", 0),
     ("escape", 0),
     ("glob", 0),
+    ("http_client", 0),
     ("layout", 0),
     ("limits", 0),
     ("slot", 0),
@@ -76,7 +77,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("fjall", &["src/database.rs", "src/log/", "src/checkpoint/"]),
     ("io_uring", &["src/rt/"]),
     ("object_store", &["src/backup_store/"]),
-    ("reqwest", &["src/backup_store/"]),
+    ("reqwest", &["src/http_client.rs", "src/backup_store/"]),
     ("snow", &["src/raft/network/"]),
 ];
 
