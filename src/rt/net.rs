@@ -6,7 +6,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use io_uring::opcode;
 use io_uring::types::Fd;
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
 use super::ring::Ring;
-use super::socket::{self, RawAddress};
+use super::socket;
 use crate::limits::{LOOKUPS_MAX, PEER_BACKLOG};
 
 /// One connection. Clones share it; it is closed when the last clone and the last operation on it
@@ -61,21 +62,10 @@ impl Stream {
     /// As connect(2), or where this core has no ring.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         let ring = ring()?;
-        let family = match address {
-            SocketAddr::V4(_) => libc::AF_INET,
-            SocketAddr::V6(_) => libc::AF_INET6,
-        };
-        // SAFETY: socket(2) with plain arguments; the descriptor is checked and owned at once.
-        let socket = unsafe {
-            let fd = libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
-        let stream = Stream(Rc::new(TcpStream::from(socket)));
-        let raw = Box::new(RawAddress::from(address));
-        let entry = opcode::Connect::new(stream.fd(), raw.as_ptr(), raw.length()).build();
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        let stream = Stream(Rc::new(socket.into()));
+        let raw = Box::new(SockAddr::from(address));
+        let entry = opcode::Connect::new(stream.fd(), raw.as_ptr().cast(), raw.len()).build();
         // SAFETY: the address is on the heap and kept until the operation ends.
         unsafe { stream.operate(&ring, entry, raw) }.await.0?;
         stream.0.set_nodelay(true)?;
@@ -226,8 +216,7 @@ impl Listener {
 
     /// Accepts no more: an accept under way fails.
     pub fn close(&self) {
-        // SAFETY: a plain call on a descriptor that is open as long as `self`.
-        unsafe { libc::shutdown(self.0.as_raw_fd(), libc::SHUT_RDWR) };
+        let _ = SockRef::from(&*self.0).shutdown(std::net::Shutdown::Both);
     }
 }
 

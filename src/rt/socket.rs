@@ -3,10 +3,12 @@
 use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
+
+use socket2::{Domain, SockAddr, SockRef, TcpKeepalive, Type};
 
 /// The kernel closes a killed process' sockets some time after its end, those on a ring last: a
 /// restart waits for so long until its port is free.
@@ -21,34 +23,19 @@ const FREED_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// As bind(2) and listen(2), `AddrInUse` among them.
 pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = reusable(address)?;
-    set(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
-    if !address.is_ipv4() {
-        set(socket.as_raw_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 1)?;
+    socket.set_reuse_port(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
     }
-    bind(socket.as_raw_fd(), address)?;
-    // SAFETY: a plain call on a descriptor that is open.
-    if unsafe { libc::listen(socket.as_raw_fd(), backlog) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(TcpListener::from(socket))
+    socket.bind(&address.into())?;
+    socket.listen(backlog)?;
+    Ok(socket.into())
 }
 
 /// An unbound TCP socket for `address`, with SO_REUSEADDR.
-fn reusable(address: SocketAddr) -> io::Result<OwnedFd> {
-    let family = if address.is_ipv4() {
-        libc::AF_INET
-    } else {
-        libc::AF_INET6
-    };
-    // SAFETY: socket(2) with plain arguments; the descriptor is checked and owned at once.
-    let socket = unsafe {
-        let fd = libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        OwnedFd::from_raw_fd(fd)
-    };
-    set(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
+fn reusable(address: SocketAddr) -> io::Result<socket2::Socket> {
+    let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
     Ok(socket)
 }
 
@@ -92,32 +79,10 @@ pub fn listen_locally(
             Err(error) => return Err(error),
         }
     }
-    // SAFETY: zeros are a value of it.
-    let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
-    address.sun_family = libc::AF_UNIX as libc::sa_family_t;
-    // The last byte ends it.
-    if path.len() >= address.sun_path.len() || path.contains('\0') {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "the path is too long",
-        ));
-    }
-    for (to, from) in address.sun_path.iter_mut().zip(path.bytes()) {
-        *to = from as libc::c_char;
-    }
-    // SAFETY: plain arguments; the descriptor is checked and owned at once.
-    let socket = unsafe {
-        let fd = libc::socket(libc::AF_UNIX, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        OwnedFd::from_raw_fd(fd)
-    };
-    let length = size_of::<libc::sockaddr_un>() as libc::socklen_t;
-    // SAFETY: the pointer and the length are those of a whole address.
-    if unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let address = SockAddr::unix(path).ok().filter(|_| !path.contains('\0'));
+    let too_long = || io::Error::new(io::ErrorKind::InvalidInput, "the path is too long");
+    let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&address.ok_or_else(too_long)?)?;
     // Before anybody can connect.
     if group.is_some() {
         std::os::unix::fs::chown(path, None, group)?;
@@ -125,11 +90,8 @@ pub fn listen_locally(
     if let Some(permissions) = permissions {
         fs::set_permissions(path, fs::Permissions::from_mode(permissions))?;
     }
-    // SAFETY: a plain call on a descriptor that is open.
-    match unsafe { libc::listen(socket.as_raw_fd(), backlog) } {
-        0 => Ok(socket),
-        _ => Err(io::Error::last_os_error()),
-    }
+    socket.listen(backlog)?;
+    Ok(socket.into())
 }
 
 /// Whether nobody listens on `address`, this process' own listeners excepted: SO_REUSEPORT would
@@ -154,67 +116,10 @@ pub fn probe(address: SocketAddr) -> io::Result<()> {
 
 /// Binds without SO_REUSEPORT, which fails where anyone listens. The socket itself must not listen:
 /// a child that another thread forks holds a copy until its exec, and would block the real listener.
-fn probe_socket(address: SocketAddr) -> io::Result<OwnedFd> {
+fn probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
     let socket = reusable(address)?;
-    bind(socket.as_raw_fd(), address)?;
+    socket.bind(&address.into())?;
     Ok(socket)
-}
-
-fn bind(socket: RawFd, address: SocketAddr) -> io::Result<()> {
-    let address = RawAddress::from(address);
-    // SAFETY: the pointer and the length are those of a whole address.
-    if unsafe { libc::bind(socket, address.as_ptr(), address.length()) } < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
-}
-
-/// An address as the kernel reads it.
-pub(super) enum RawAddress {
-    V4(libc::sockaddr_in),
-    V6(libc::sockaddr_in6),
-}
-
-impl From<SocketAddr> for RawAddress {
-    fn from(address: SocketAddr) -> Self {
-        match address {
-            SocketAddr::V4(address) => RawAddress::V4(libc::sockaddr_in {
-                sin_family: libc::AF_INET as libc::sa_family_t,
-                sin_port: address.port().to_be(),
-                sin_addr: libc::in_addr {
-                    s_addr: u32::from_ne_bytes(address.ip().octets()),
-                },
-                sin_zero: [0; 8],
-            }),
-            SocketAddr::V6(address) => RawAddress::V6(libc::sockaddr_in6 {
-                sin6_family: libc::AF_INET6 as libc::sa_family_t,
-                sin6_port: address.port().to_be(),
-                sin6_flowinfo: address.flowinfo(),
-                sin6_addr: libc::in6_addr {
-                    s6_addr: address.ip().octets(),
-                },
-                sin6_scope_id: address.scope_id(),
-            }),
-        }
-    }
-}
-
-impl RawAddress {
-    pub(super) fn as_ptr(&self) -> *const libc::sockaddr {
-        match self {
-            RawAddress::V4(address) => (&raw const *address).cast(),
-            RawAddress::V6(address) => (&raw const *address).cast(),
-        }
-    }
-
-    pub(super) fn length(&self) -> libc::socklen_t {
-        let length = match self {
-            RawAddress::V4(address) => size_of_val(address),
-            RawAddress::V6(address) => size_of_val(address),
-        };
-        length as libc::socklen_t
-    }
 }
 
 /// A client's socket: closed when dropped.
@@ -224,22 +129,16 @@ impl Socket {
     /// Takes an accepted descriptor over and sets it as Redis does: no Nagle, and keep-alive
     /// probes after `keepalive_s` seconds of silence (0 = none).
     pub fn accepted(socket: OwnedFd, keepalive_s: u32) -> Socket {
-        let fd = socket.as_raw_fd();
         let socket = Socket(socket.into());
         // A client that went away already makes these fail, its first receive will tell; so does a Unix
         // socket, which has no use for them.
         let _ = socket.0.set_nodelay(true);
         if keepalive_s > 0 {
-            let third = (keepalive_s / 3).max(1) as i32;
-            let _ = set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
-            let _ = set(
-                fd,
-                libc::IPPROTO_TCP,
-                libc::TCP_KEEPIDLE,
-                keepalive_s as i32,
+            let _ = keep_alive(
+                &socket.0,
+                keepalive_s.into(),
+                (keepalive_s / 3).max(1).into(),
             );
-            let _ = set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, third);
-            let _ = set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3);
         }
         socket
     }
@@ -268,20 +167,7 @@ impl Socket {
     /// Has the socket reset the connection when it closes, in place of sending what is left: the
     /// client learns it at once, whatever it is in the midst of.
     pub fn abort(&self) {
-        let at_once = libc::linger {
-            l_onoff: 1,
-            l_linger: 0,
-        };
-        // SAFETY: the option's value is a whole structure of the length given.
-        unsafe {
-            libc::setsockopt(
-                self.as_raw_fd(),
-                libc::SOL_SOCKET,
-                libc::SO_LINGER,
-                (&raw const at_once).cast(),
-                size_of::<libc::linger>() as libc::socklen_t,
-            );
-        }
+        let _ = SockRef::from(&self.0).set_linger(Some(Duration::ZERO));
     }
 
     /// Ends both directions: operations under way complete.
@@ -301,33 +187,19 @@ impl AsRawFd for Socket {
 ///
 /// # Errors
 /// As setsockopt(2).
-pub fn set_patience(socket: &impl AsRawFd, silence: Duration) -> io::Result<()> {
-    let fd = socket.as_raw_fd();
-    let silence_ms = i32::try_from(silence.as_millis()).unwrap_or(i32::MAX);
-    let third_s = (silence_ms / 3000).max(1);
-    set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1)?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, third_s)?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, third_s)?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3)?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, silence_ms)
+pub fn set_patience(socket: &impl AsFd, silence: Duration) -> io::Result<()> {
+    let third_s = (silence.as_secs() / 3).max(1);
+    keep_alive(socket, third_s, third_s)?;
+    SockRef::from(socket).set_tcp_user_timeout(Some(silence))
 }
 
-pub(super) fn set(socket: RawFd, level: i32, option: i32, value: i32) -> io::Result<()> {
-    // SAFETY: the option's value is an int of the length given.
-    let result = unsafe {
-        libc::setsockopt(
-            socket,
-            level,
-            option,
-            (&raw const value).cast(),
-            size_of::<i32>() as libc::socklen_t,
-        )
-    };
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
+/// Sends up to three probes, `interval_s` apart, after `idle_s` of silence.
+fn keep_alive(socket: &impl AsFd, idle_s: u64, interval_s: u64) -> io::Result<()> {
+    let probes = TcpKeepalive::new()
+        .with_time(Duration::from_secs(idle_s))
+        .with_interval(Duration::from_secs(interval_s))
+        .with_retries(3);
+    SockRef::from(socket).set_tcp_keepalive(&probes)
 }
 
 #[cfg(test)]

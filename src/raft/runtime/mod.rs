@@ -2,7 +2,7 @@
 //!
 //! Everything that openraft spawns runs in the task queue of whoever started the group, on that
 //! one executor. The channels are built on `Rc` and `Cell`: no atomics, no allocation for a send,
-//! no clock.
+//! no clock. `tokio::sync` would add atomics and locks to every write, each of which crosses several.
 //!
 //! - A spawned task is detached: glommio would cancel it together with its handle.
 //! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
