@@ -114,7 +114,7 @@ impl BackupScheduler {
                 Err(why) if why.contains(NOTHING_APPLIED) => Duration::from_secs(1),
                 Err(why) => {
                     if state.info.trouble.as_ref() != Some(&why) {
-                        tracing::error!("backups: {why}");
+                        tracing::error!("scheduled backup failed: {why}");
                     }
                     state.info.trouble = Some(why);
                     RETRY_AFTER

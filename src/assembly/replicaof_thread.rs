@@ -154,7 +154,7 @@ impl Cluster for ReplicaofThread {
         let call = Call::new(Origin::Standalone(self.queue.clone()), request).with(level);
         let reply = call.wait().map_err(|error| error.to_string())?;
         let [Reply::Int(failed), first, rest @ ..] = reply.items() else {
-            return Err("a step that was answered with something else".into());
+            return Err("unexpected reply to a replicated batch".into());
         };
         let first = first
             .as_bytes()

@@ -51,7 +51,7 @@ impl Bucket {
     pub fn open(name: &str) -> Result<Arc<Bucket>, String> {
         let named = |error: &dyn std::fmt::Display| format!("{S3}{name}: {error}");
         if name.is_empty() {
-            return Err(format!("{S3} names no bucket"));
+            return Err(format!("missing bucket name after {S3}"));
         }
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build();
@@ -196,7 +196,7 @@ impl Upload {
     fn send(&mut self) -> io::Result<()> {
         if self.parts == PARTS_MAX {
             let gigabytes = PART_BYTES * PARTS_MAX / 1_000_000_000;
-            let why = format!("a file in a bucket may have {gigabytes} GB at most");
+            let why = format!("object too large: the limit is {gigabytes} GB");
             return Err(io::Error::other(why));
         }
         let part = std::mem::replace(&mut self.part, new_part());

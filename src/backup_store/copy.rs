@@ -62,7 +62,7 @@ pub fn copy(
     target: Box<dyn Target>,
     each: &mut dyn FnMut(&Item<'_>, Copied),
 ) -> Result<Copied, String> {
-    let damaged = |damage: Damage| format!("what comes from the server: {damage}");
+    let damaged = |damage: Damage| format!("invalid snapshot from the server: {damage}");
     let passing = Passing {
         from,
         target,
@@ -86,12 +86,12 @@ pub fn copy(
     let bytes = reader.position();
     let (_, mut passing) = reader.into_rest();
     if let Some(error) = passing.refused {
-        return Err(format!("cannot be written: {error}"));
+        return Err(format!("write failed: {error}"));
     }
     end.map_err(damaged)?;
     let last = (bytes - passing.passed) as usize;
     let finished = passing.pass(last).and_then(|()| passing.target.finish());
-    finished.map_err(|error| format!("cannot be written: {error}"))?;
+    finished.map_err(|error| format!("write failed: {error}"))?;
     Ok(Copied { keys, bytes })
 }
 

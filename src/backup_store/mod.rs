@@ -129,7 +129,7 @@ impl Location {
             .strip_prefix(S3)
             .is_some_and(|rest| !rest.contains('/'));
         if name.is_empty() || is_bucket {
-            return Err(format!("{path}: this names no file"));
+            return Err(format!("{path}: missing file name"));
         }
         Ok((Location::at(folder)?, name.into()))
     }
@@ -211,7 +211,7 @@ impl Location {
             }
         }
         Err(format!(
-            "{}: other backups keep taking the name",
+            "{}: file name conflict with concurrent backups",
             self.path("").display()
         ))
     }

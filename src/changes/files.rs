@@ -172,7 +172,9 @@ impl Files {
         }
         if !is_there || !bytes.starts_with(&HEAD) {
             if index > 0 {
-                tracing::warn!("the change feed lacks a part, and begins behind log index {index}");
+                tracing::warn!(
+                    "change feed file missing: changes up to index {index} are lost; consumers must resync"
+                );
             }
             return self.begin_anew(index);
         }
@@ -296,7 +298,7 @@ impl Files {
         let mut sets = Vec::new();
         while sets.is_empty() && cursor.behind < Some(self.complete) {
             if let Err(error) = self.read_on(cursor, &mut sets) {
-                tracing::warn!("a part of the change feed cannot be read: {error}");
+                tracing::warn!("cannot read a change feed file: {error}");
                 let mut next = self.parts.iter().map(|part| Some(part.behind));
                 let next = next.find(|next| *next > cursor.behind).flatten();
                 self.is_spoilt |= next.is_none();
@@ -330,7 +332,7 @@ impl Files {
             return Ok(());
         }
         let bytes = self.piece(part, at, end)?;
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a damaged change feed");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "corrupt change feed");
         let mut read = 0;
         while let Some(record) = Record::read(&bytes[read..]) {
             read += record.length;

@@ -75,7 +75,7 @@ impl fmt::Display for Gone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "GONE changes are kept from log index {} on: read the keys anew, and go on there",
+            "GONE changes are kept from log index {} on: resync the keys, then resume there",
             self.first
         )
     }

@@ -127,7 +127,7 @@ impl Thread {
                     Ok(()) => false,
                     Err(error) => {
                         if !self.has_failed {
-                            tracing::error!("the change feed stands still: {error}");
+                            tracing::error!("change feed stalled: {error}");
                         }
                         true
                     }
@@ -157,7 +157,9 @@ impl Thread {
         };
         if lost > self.files.complete() || self.has_failed {
             self.files.begin_anew(lost)?;
-            tracing::warn!("the change feed begins anew behind log index {lost}");
+            tracing::warn!(
+                "change feed reset: changes up to index {lost} are lost; consumers must resync"
+            );
         }
         let joined = self.join.take(complete);
         let freed = std::mem::take(&mut self.join.freed);

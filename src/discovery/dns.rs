@@ -48,7 +48,7 @@ impl Names {
             let with_port = text
                 .parse()
                 .or_else(|_| text.parse().map(|host: IpAddr| (host, 53).into()));
-            with_port.map_err(|_| format!("'{text}' is no address of a name server"))
+            with_port.map_err(|_| format!("invalid name server address '{text}'"))
         });
         question(name, A)?;
         Ok(Names {
@@ -68,7 +68,7 @@ impl Names {
         let servers = servers.filter_map(|rest| rest.trim().parse::<IpAddr>().ok());
         let servers: Vec<SocketAddr> = servers.map(|host| (host, 53).into()).collect();
         match servers.is_empty() {
-            true => Err("/etc/resolv.conf names no server".into()),
+            true => Err("no nameserver in /etc/resolv.conf".into()),
             false => Ok(servers),
         }
     }
@@ -169,7 +169,7 @@ fn question(name: &str, kind: u16) -> Result<Vec<u8>, String> {
         let is_label =
             (1..64).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_graphic());
         if !is_label || bytes.len() > 255 {
-            return Err(format!("'{name}' is no name"));
+            return Err(format!("invalid DNS name '{name}'"));
         }
         bytes.push(label.len() as u8);
         bytes.extend_from_slice(label.as_bytes());
@@ -185,14 +185,14 @@ fn question(name: &str, kind: u16) -> Result<Vec<u8>, String> {
 
 /// What an answer says of the kind that was asked for.
 fn read(answer: &[u8], question: &[u8], kind: u16) -> Result<Vec<Record>, String> {
-    let cut = || "an answer was cut".to_string();
+    let cut = || "truncated DNS response".to_string();
     if answer.get(..2) != question.get(..2) || answer.get(2).is_none_or(|flags| flags & 0x80 == 0) {
-        return Err("an answer to something else".into());
+        return Err("DNS response does not match the query".into());
     }
     match answer.get(3).map(|code| code & 15) {
         Some(0) => {}
         Some(NO_NAME) => return Ok(Vec::new()),
-        code => return Err(format!("it refuses, code {}", code.unwrap_or(0))),
+        code => return Err(format!("DNS query failed with rcode {}", code.unwrap_or(0))),
     }
     let mut reader = Reader {
         bytes: answer,

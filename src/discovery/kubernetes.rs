@@ -45,7 +45,7 @@ impl Slices {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./=!,()".contains(&byte);
         if !selector.contains('=') || !selector.bytes().all(is_plain) {
             return Err(format!(
-                "'{selector}' is no label with its value: write LABEL=VALUE"
+                "invalid label selector '{selector}': expected LABEL=VALUE"
             ));
         }
         Ok(Slices {

@@ -74,7 +74,7 @@ pub fn bring(source: Box<dyn Discover>) -> String {
 fn source(word: &str, own: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let wrong = || {
         format!(
-            "discover '{word}' is none of dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT and \
+            "invalid discover '{word}': expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT or \
              exec:PROGRAM"
         )
     };
@@ -90,7 +90,8 @@ fn source(word: &str, own: &NodeAddress) -> Result<Box<dyn Discover>, String> {
             let place = brought
                 .iter()
                 .position(|(number, _)| rest.parse() == Ok(*number));
-            let place = place.ok_or("this node has started before: describe it anew")?;
+            let place =
+                place.ok_or("discovery source already used: start the node from a new Builder")?;
             Ok(brought.remove(place).1)
         }
         _ => Err(wrong()),
@@ -119,7 +120,7 @@ impl Finder {
         let sources: Vec<(String, Box<dyn Discover>)> = sources.collect::<Result<_, String>>()?;
         let found = Arc::new(Mutex::new(Found::default()));
         let (shared, own) = (Arc::downgrade(&found), own.clone());
-        let failed = |error: io::Error| format!("no thread to look for nodes: {error}");
+        let failed = |error: io::Error| format!("cannot spawn the discovery thread: {error}");
         let thread = std::thread::Builder::new().name("discovery".into());
         thread
             .spawn(move || look(sources, &shared, &own))
@@ -158,8 +159,8 @@ fn look(
             }
             if now != said[at] {
                 match &now {
-                    Ok(addresses) => tracing::info!("{name} names {}", shown(addresses)),
-                    Err(why) => tracing::warn!("{name}: {why}"),
+                    Ok(addresses) => tracing::info!("discovery: {name} found {}", shown(addresses)),
+                    Err(why) => tracing::warn!("discovery failed: {name}: {why}"),
                 }
                 said[at] = now;
             }
@@ -191,7 +192,7 @@ fn shown(addresses: &BTreeSet<NodeAddress>) -> String {
 /// Addresses as [`Discover::look`] may write them.
 fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress>, String> {
     if words.len() > ADDRESSES_MAX {
-        return Err(format!("{} addresses are too many", words.len()));
+        return Err(format!("too many addresses: {}", words.len()));
     }
     let distance = own.peer_port.wrapping_sub(own.port);
     let read = |word: &String| {

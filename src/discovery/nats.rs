@@ -75,7 +75,7 @@ impl Subject {
     fn connect(&self) -> Result<BufReader<TcpStream>, String> {
         let text = |error: std::io::Error| format!("{}: {error}", self.server);
         let mut addresses = self.server.to_socket_addrs().map_err(text)?;
-        let address = addresses.next().ok_or("the server has no address")?;
+        let address = addresses.next().ok_or("cannot resolve the NATS server")?;
         let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).map_err(text)?;
         stream.set_read_timeout(Some(TIMEOUT)).map_err(text)?;
         stream.set_write_timeout(Some(TIMEOUT)).map_err(text)?;
@@ -96,7 +96,7 @@ impl Subject {
                 .set_read_timeout(Some(LISTEN))
                 .map_err(text)?;
             match connection.fill_buf() {
-                Ok([]) => return Err("the server ended the connection".into()),
+                Ok([]) => return Err("the NATS server closed the connection".into()),
                 Ok(_) => {}
                 Err(error)
                     if matches!(
@@ -119,7 +119,7 @@ impl Subject {
                 .read_line(&mut line)
                 .map_err(text)?;
             if let Some(why) = line.strip_prefix("-ERR") {
-                return Err(format!("the server says{}", why.trim_end()));
+                return Err(format!("NATS error:{}", why.trim_end()));
             }
             if line.starts_with("PING") {
                 connection.get_mut().write_all(b"PONG\r\n").map_err(text)?;
@@ -132,7 +132,7 @@ impl Subject {
                     .and_then(|word| word.parse::<u64>().ok());
                 let length = length
                     .filter(|length| *length <= LINE_BYTES_MAX)
-                    .ok_or("a message of no length")?;
+                    .ok_or("invalid NATS message length")?;
                 let mut message = vec![0; length as usize + 2];
                 connection.read_exact(&mut message).map_err(text)?;
                 if let Ok(address) = std::str::from_utf8(&message[..length as usize])

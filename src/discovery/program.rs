@@ -36,7 +36,11 @@ impl Discover for Program {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut running = Running(command.spawn().map_err(|error| error.to_string())?);
-        let output = running.0.stdout.take().ok_or("it has no output")?;
+        let output = running
+            .0
+            .stdout
+            .take()
+            .ok_or("the program has no standard output")?;
         let read = std::thread::spawn(move || {
             let mut text = String::new();
             output
@@ -48,21 +52,23 @@ impl Discover for Program {
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {
                 Some(status) => break status,
-                None if begun.elapsed() > TIMEOUT => return Err("it does not end".into()),
+                None if begun.elapsed() > TIMEOUT => return Err("the program timed out".into()),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
         if !status.success() {
-            return Err(format!("it failed, {status}"));
+            return Err(format!("the program failed: {status}"));
         }
         // What it has started may still hold its output.
         while !read.is_finished() {
             if begun.elapsed() > TIMEOUT {
-                return Err("its output does not end".into());
+                return Err("timed out reading the program's output".into());
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let text = read.join().map_err(|_| "its output cannot be read")?;
+        let text = read
+            .join()
+            .map_err(|_| "cannot read the program's output")?;
         let text = text.map_err(|error| error.to_string())?;
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         Ok(lines.map(String::from).collect())

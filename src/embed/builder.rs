@@ -167,7 +167,7 @@ impl Builder {
             }
         }
         if self.settings.iter().any(|(name, _)| name == "http-port") {
-            let text = "http-port is the server's: start http::Server beside the node";
+            let text = "http-port is not supported in an embedded node: start http::Server beside the node";
             return Err(Fatal::Setup(text.into()));
         }
         let given = self.settings.iter();
@@ -228,7 +228,7 @@ fn supervise(parts: Parts) -> Result<Node, Fatal> {
             // The builder waits for it.
             drop(started.send(Ok(node)));
             if let Err(why) = running.wait() {
-                tracing::error!("the node has failed: {why}");
+                tracing::error!("node failed: {why}");
             }
         }
         Err(error) => drop(started.send(Err(error))),
@@ -237,6 +237,6 @@ fn supervise(parts: Parts) -> Result<Node, Fatal> {
         .name("node".into())
         .spawn(supervisor)
         .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error))))?;
-    let died = || Fatal::Setup("the thread that starts the node died".into());
+    let died = || Fatal::Setup("the node's startup thread panicked".into());
     outcome.recv().map_err(|_| died())?
 }

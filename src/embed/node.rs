@@ -168,7 +168,7 @@ impl Node {
     /// [`Error::Command`]: the setting `change-feed-size` does not say that changes are kept.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let none = || {
-            let text = "ERR no changes are kept here: change-feed-size says how many are to be";
+            let text = "ERR the change feed is disabled: set change-feed-size";
             Error::Command(text.into())
         };
         let changes = self.0.changes.as_ref().ok_or_else(none)?;

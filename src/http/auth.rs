@@ -81,7 +81,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 /// # Errors
 /// A page of another origin has it sent.
 pub fn check_origin(visitor: Visitor, request: &Parts) -> Result<(), Refusal> {
-    const OTHER: &str = "a page of another origin gets no answer";
+    const OTHER: &str = "cross-origin request rejected";
     let headers = &request.headers;
     let is_visit = request.method == Method::GET
         && request.uri.path() == "/"
@@ -113,7 +113,7 @@ fn check_host(site: &Site, headers: &HeaderMap) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(forbidden(
-        "Host is no address and no name of this node (announce-address gives it one): a user's name and \
+        "the Host header is neither an IP address nor this node's announce-address: a user name and \
          password are needed",
     ))
 }

@@ -66,7 +66,7 @@ pub fn reserve(room: &Room, bytes: usize) -> Result<Share, Refusal> {
 }
 
 fn busy() -> Refusal {
-    Refusal::of_text("BUSY other requests take all room for bodies".into())
+    Refusal::of_text("BUSY the memory limit for request bodies is reached".into())
 }
 
 impl From<Content> for Payload {
@@ -148,7 +148,7 @@ impl Deref for Received {
 /// It is too large, comes too slowly, or breaks off.
 pub async fn receive(mut body: Incoming, room: &Room) -> Result<Received, Refusal> {
     let too_large = || {
-        let text = format!("a body has at most {HTTP_BODY_BYTES_MAX} bytes");
+        let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");
         Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     };
     if body.size_hint().lower() > HTTP_BODY_BYTES_MAX as u64 {
@@ -158,7 +158,7 @@ pub async fn receive(mut body: Incoming, room: &Room) -> Result<Received, Refusa
         let mut bytes = Vec::new();
         let mut share = reserve(room, 0)?;
         while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-            let frame = frame.map_err(|_| Refusal::bad_request("the body broke off"))?;
+            let frame = frame.map_err(|_| Refusal::bad_request("incomplete request body"))?;
             let Ok(piece) = frame.into_data() else {
                 continue;
             };
@@ -175,7 +175,12 @@ pub async fn receive(mut body: Incoming, room: &Room) -> Result<Received, Refusa
             _share: share,
         })
     };
-    let slow = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body came too slowly");
+    let slow = |_| {
+        Refusal::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "timed out reading the request body",
+        )
+    };
     let read = tokio::time::timeout(Duration::from_secs(HTTP_BODY_S), read);
     read.await.map_err(slow)?
 }

@@ -53,12 +53,12 @@ async fn obstacle(site: &Site, leader: bool, linearizable: bool) -> Option<Strin
     let read = site.node.execute(["DBSIZE"]).at(level);
     match tokio::time::timeout(Duration::from_millis(HTTP_PROBE_MS), read).await {
         Err(_) if cluster.role == Role::Down => return Some("starting".into()),
-        Err(_) => return Some("a read has no answer yet".into()),
+        Err(_) => return Some("the probe read timed out".into()),
         Ok(Err(error)) => return Some(error.to_string()),
         Ok(Ok(_)) => {}
     }
     if !cluster.has_quorum {
-        return Some("no leader is known that a majority follows".into());
+        return Some("no leader with a quorum".into());
     }
     (leader && !site.node.is_leader()).then(|| format!("not the leader: a {}", cluster.role))
 }

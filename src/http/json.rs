@@ -106,7 +106,7 @@ pub fn argument(value: &Value, numbers: &mut Numbers<'_>) -> Result<Vec<u8>, &'s
         Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(WRONG),
         Value::Object(object) if object.len() == 1 => {
             let encoded = object.get(BASE64).and_then(Value::as_str).ok_or(WRONG)?;
-            let wrong = |_| "has text behind \"base64\" that is none";
+            let wrong = |_| "has invalid base64";
             STANDARD.decode(encoded).map_err(wrong)
         }
         _ => Err(WRONG),

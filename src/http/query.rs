@@ -33,7 +33,9 @@ impl Query {
         let mut values = self.all(name);
         match values.len() {
             0..=1 => Ok(values.pop()),
-            _ => Err(Refusal::bad_request(format!("'{name}' is given twice"))),
+            _ => Err(Refusal::bad_request(format!(
+                "duplicate parameter '{name}'"
+            ))),
         }
     }
 
@@ -72,7 +74,7 @@ impl Query {
             None => Ok(()),
             Some((name, _)) => {
                 let name = String::from_utf8_lossy(name);
-                Err(Refusal::bad_request(format!("no parameter '{name}' here")))
+                Err(Refusal::bad_request(format!("unknown parameter '{name}'")))
             }
         }
     }

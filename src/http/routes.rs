@@ -107,11 +107,11 @@ async fn route(site: &Site, visitor: Visitor, parts: Parts, body: Incoming) -> O
     let Some(place) = Place::of(path) else {
         return Err(Refusal::new(
             StatusCode::NOT_FOUND,
-            format!("nothing is at {path}"),
+            format!("not found: {path}"),
         ));
     };
     if !place.takes(&parts.method) {
-        let text = format!("{path} takes {}", place.methods());
+        let text = format!("method not allowed: {path} takes {}", place.methods());
         let refusal = Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text);
         return Err(refusal.with(header::ALLOW, place.methods()));
     }

@@ -70,7 +70,7 @@ impl Server {
                     _ => advice(&error),
                 };
                 Fatal::Setup(format!(
-                    "cannot speak HTTP on {host}, port {port}: {error}{more}"
+                    "cannot listen for HTTP on {host}, port {port}: {error}{more}"
                 ))
             };
             let mut addresses = (name, port).to_socket_addrs().map_err(wrong)?;
@@ -92,7 +92,10 @@ impl Server {
     /// There can be no such thread.
     pub fn start(self, node: Node) -> Result<(), Fatal> {
         let failed = |error: io::Error| {
-            Fatal::Setup(format!("no thread for HTTP: {error}{}", advice(&error)))
+            Fatal::Setup(format!(
+                "cannot spawn the HTTP thread: {error}{}",
+                advice(&error)
+            ))
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -245,7 +248,9 @@ impl Certificate {
                 self.changed = changed;
                 match server(&self.settings) {
                     Ok(server) => self.server = server,
-                    Err(why) => tracing::error!("HTTPS stays as it was: {why}"),
+                    Err(why) => {
+                        tracing::error!("HTTPS reload failed; keeping the old certificate: {why}")
+                    }
                 }
             }
         }

@@ -54,7 +54,11 @@ impl<'s> HttpSession<'s> {
                 Some([owner_by(site, &session, &token).await?, token])
             }
             None if claim.is_here => None,
-            None => return Err(unknown("other machines need a user with a password")),
+            None => {
+                return Err(unknown(
+                    "remote clients must authenticate as a user with a password",
+                ));
+            }
         };
         if let Some([name, password]) = &login {
             session.execute([b"AUTH", &name[..], password]).await?;
@@ -63,7 +67,7 @@ impl<'s> HttpSession<'s> {
             let needs_none = users.get(name).is_none_or(|user| user.takes_any());
             if needs_none && !claim.is_here {
                 return Err(unknown(
-                    "this user has no password, and other machines need one",
+                    "this user has no password, which remote clients need",
                 ));
             }
         }
@@ -111,7 +115,7 @@ impl<'s> HttpSession<'s> {
     pub async fn together(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, Refusal> {
         self.queue(steps).await?;
         let replies = self.execute().await?;
-        replies.ok_or_else(|| Refusal::of_text("TRYAGAIN the transaction was given up".into()))
+        replies.ok_or_else(|| Refusal::of_text("TRYAGAIN the transaction was aborted".into()))
     }
 
     /// Begins a transaction and queues these steps.
@@ -206,7 +210,7 @@ async fn owner_by(site: &Site, session: &Session, token: &[u8]) -> Result<Vec<u8
     match (owner(site, token), nobody) {
         (Some(name), _) => Ok(name),
         (None, Err(error)) => Err(error.into()),
-        (None, Ok(_)) => Err(unknown("this is no user's password")),
+        (None, Ok(_)) => Err(unknown("the token matches no user's password")),
     }
 }
 

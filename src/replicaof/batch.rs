@@ -66,7 +66,7 @@ impl Batch {
         let applied = cluster.step(&self.arguments, is_durable)?;
         if let Some(first) = applied.first_error {
             let failed = applied.failed;
-            tracing::warn!("{failed} commands of the source failed, the first: {first}");
+            tracing::warn!("{failed} replicated commands failed; first error: {first}");
         }
         Ok(applied.dropped)
     }

@@ -51,7 +51,7 @@ pub fn load(
             remote.fill().map_err(|error| error.to_string())?;
         }
         if !remote.pending().starts_with(mark) {
-            return Err("its data does not end as it said".into());
+            return Err("full sync failed: the EOF mark does not match".into());
         }
         remote.take(mark.len());
     }
@@ -86,7 +86,7 @@ fn take_all<'r>(
             Item::End => break,
             Item::Entry(entry) if entry.db >= DATABASES as u64 => {
                 if !has_more_databases {
-                    tracing::warn!("left out: keys in databases from {DATABASES} on");
+                    tracing::warn!("full sync skipped the keys of databases {DATABASES} and above");
                 }
                 has_more_databases = true;
                 if !entry.continues {
@@ -95,7 +95,7 @@ fn take_all<'r>(
             }
             Item::Entry(entry) => {
                 if let Err(why) = take(&entry, dialect, &mut batch) {
-                    tracing::warn!("left out: {why}");
+                    tracing::warn!("full sync skipped a key: {why}");
                     batch.drop_write("unreadable value in the snapshot");
                 }
             }
@@ -104,7 +104,7 @@ fn take_all<'r>(
             }
             Item::LeftOut(left_out) => {
                 let key = left_out.key.escape_ascii();
-                tracing::warn!("left out: '{key}', {}", left_out.what);
+                tracing::warn!("full sync skipped key '{key}': {}", left_out.what);
                 batch.drop_write(&format!("unsupported in the snapshot: {}", left_out.what));
             }
             // A replica passes on its master's stream, which does not select the database again.
@@ -128,7 +128,7 @@ fn take_all<'r>(
                 (report.loaded_bytes, report.heard_ms) = (position, clock::now_ms());
             });
             if !cluster.still_follows(source) {
-                return Err("it is not to be followed any more".into());
+                return Err("full sync cancelled: the source or the leader has changed".into());
             }
         }
     }
@@ -144,7 +144,7 @@ fn take(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), St
     let limits = EncodingLimits::default();
     let value = || {
         let value = read_value(entry.content, dialect, &limits);
-        value.ok_or_else(|| format!("the value of '{}' makes no sense", entry.key.escape_ascii()))
+        value.ok_or_else(|| format!("corrupt value of '{}'", entry.key.escape_ascii()))
     };
     if entry.continues {
         return append(entry.key, &value()?, &mut |words| {
@@ -155,7 +155,7 @@ fn take(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), St
     let expires_at_ms = entry.expires_at_ms.to_string();
     if entry.content.first() == Some(&0) {
         let Value::String(text) = value()? else {
-            return Err("a string that is none".into());
+            return Err("corrupt string value".into());
         };
         let mut words = vec![&b"SET"[..], entry.key];
         let text = text.as_bytes();

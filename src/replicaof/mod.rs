@@ -92,7 +92,7 @@ pub fn follow_sources(cluster: &impl Cluster) {
         // What is the same again is said once.
         if trouble.text != last && !is_overtaken {
             tracing::warn!(
-                "{}:{} is not followed: {}",
+                "replication from {}:{} failed: {}",
                 source.host,
                 source.port,
                 trouble.text

@@ -65,11 +65,11 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
                      copies a whole cluster"
                 );
             }
-            tracing::info!("{endpoint} sends its data");
+            tracing::info!("full sync from {endpoint} started");
             let behind = await_file(&mut remote)?;
             let loaded = load(cluster, source, &mut remote, &behind, to)?;
             tracing::info!(
-                "{endpoint}: its data is here, up to offset {}",
+                "full sync from {endpoint} finished at offset {}",
                 loaded.0.offset
             );
             loaded
@@ -103,7 +103,7 @@ fn greet(remote: &mut RespClient) -> Result<(), String> {
         if let Reply::Error(text) = answer
             && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
         {
-            return Err(format!("{text} (masteruser and masterauth say who asks)"));
+            return Err(format!("{text} (check masteruser and masterauth)"));
         }
     }
     Ok(())
@@ -137,7 +137,9 @@ fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Be
             ["+FULLRESYNC", id, offset] => Ok(Begin::Anew(Reached {
                 phase: Phase::Following,
                 id: id.to_string(),
-                offset: offset.parse().map_err(|_| format!("no offset: {text}"))?,
+                offset: offset
+                    .parse()
+                    .map_err(|_| format!("invalid offset in the PSYNC reply: {text}"))?,
                 db: 0,
             })),
             ["+CONTINUE"] if is_onward => Ok(Begin::Onward(reached.clone())),
@@ -146,7 +148,7 @@ fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Be
                 id: id.to_string(),
                 ..reached.clone()
             })),
-            _ => Err(format!("it does not let itself be followed: {text}")),
+            _ => Err(format!("source rejected PSYNC: {text}")),
         };
     }
 }

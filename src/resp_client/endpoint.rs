@@ -61,7 +61,9 @@ impl Endpoint {
         let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
         match parts {
             Some((host, port)) if !host.is_empty() => Ok(endpoint(host, port)),
-            _ => Err(format!("'{text}' is no server: write host:port")),
+            _ => Err(format!(
+                "invalid server address '{text}': expected host:port"
+            )),
         }
     }
 
@@ -79,7 +81,7 @@ impl Endpoint {
                 Some(user) => remote.call(&["AUTH", user, password]),
                 None => remote.call(&["AUTH", password]),
             };
-            let refused = |text: String| format!("{self} does not take the password: {text}");
+            let refused = |text: String| format!("{self}: authentication failed: {text}");
             answer.map_err(failed)?.ok().map_err(refused)?;
         }
         Ok(remote)
@@ -89,7 +91,7 @@ impl Endpoint {
         if self.host.starts_with('/') {
             return UnixStream::connect(&self.host).map(Stream::Local);
         }
-        let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut failure = io::Error::new(io::ErrorKind::NotFound, "cannot resolve the host name");
         for address in (&self.host[..], self.port).to_socket_addrs()? {
             match TcpStream::connect_timeout(&address, CONNECT_WITHIN) {
                 Err(error) => failure = error,

@@ -153,7 +153,7 @@ impl RespClient {
     #[inline]
     fn fill_to(&mut self, bytes_max: usize) -> io::Result<()> {
         if self.pending().len() > bytes_max {
-            let text = "what it sends has no end";
+            let text = "reply too large";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         self.fill()
@@ -193,7 +193,7 @@ impl RespClient {
         match read? {
             0 => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "it closed the connection",
+                "the server closed the connection",
             )),
             _ => Ok(()),
         }
@@ -217,7 +217,7 @@ impl Read for Stream {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // As the system says it of a socket with a timeout.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "it is silent"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "read timed out"));
                 }
                 read => return read,
             }
@@ -275,10 +275,7 @@ pub fn await_file(remote: &mut RespClient) -> Result<Trailer, String> {
             [b'$', b'E', b'O', b'F', b':', mark @ ..] => Ok(Trailer::Mark(mark.to_vec())),
             [b'$', ..] => Ok(Trailer::Stream),
             [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
-            other => Err(format!(
-                "an answer that makes no sense: {}",
-                other.escape_ascii()
-            )),
+            other => Err(format!("unexpected reply: {}", other.escape_ascii())),
         };
     }
 }

@@ -96,7 +96,7 @@ fn make(settings: &Settings) -> io::Result<LocalExecutor> {
 pub fn explain(error: &io::Error) -> String {
     let advice = match error.raw_os_error() {
         Some(libc::ENOMEM) => {
-            "too little memory may be locked: raise it (ulimit -l 65536, LimitMEMLOCK=64M in a \
+            "the locked memory limit (RLIMIT_MEMLOCK) is too low: raise it (ulimit -l 65536, LimitMEMLOCK=64M in a \
              systemd unit, --ulimit memlock=67108864 for a container) or give fewer --cores"
         }
         Some(libc::EPERM | libc::EACCES) => {
@@ -106,7 +106,7 @@ pub fn explain(error: &io::Error) -> String {
         Some(libc::ENOSYS) => "this kernel has no io_uring: Linux 6.1 or later is needed",
         Some(libc::EINVAL) => "this kernel's io_uring is too old: Linux 6.1 or later is needed",
         Some(libc::EMFILE | libc::ENFILE) => "too few file descriptors: raise ulimit -n",
-        _ => "the kernel gave no io_uring",
+        _ => "io_uring setup failed",
     };
     format!("{advice} ({error})")
 }

@@ -184,7 +184,7 @@ fn start_helper() -> Sender<Box<dyn FnOnce() + Send>> {
         .name("helper".into())
         .spawn(help);
     if let Err(error) = started {
-        tracing::error!("no thread can be made for a call that blocks: {error}");
+        tracing::error!("cannot spawn a thread for blocking I/O: {error}");
     }
     sender
 }

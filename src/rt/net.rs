@@ -238,7 +238,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let lookup = LOOKUPS.with(Arc::clone);
     if Arc::strong_count(&lookup) > 1 + LOOKUPS_MAX {
-        let why = "too many names are being looked up";
+        let why = "too many concurrent DNS lookups";
         return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
     }
     let (sender, receiver) = oneshot::channel();
@@ -252,11 +252,11 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
             let _ = sender.send(found.map(Vec::from_iter));
         })?;
     let found = super::file::answer(receiver).await;
-    let found = found.unwrap_or_else(|| Err(io::Error::other("the lookup broke off")))?;
+    let found = found.unwrap_or_else(|| Err(io::Error::other("DNS lookup aborted")))?;
     if found.is_empty() {
         return Err(io::Error::new(
             io::ErrorKind::NotFound,
-            format!("{host} has no address"),
+            format!("cannot resolve {host}"),
         ));
     }
     Ok(found)

@@ -24,11 +24,11 @@ pub fn each_command(file: impl Read, position: u64, each: &mut Each<'_>) -> Resu
     };
     let ending = loop {
         let Some(mut length) = reader.decode(0)? else {
-            break "it ends inside a command";
+            break "unexpected end of file inside a command";
         };
         match reader.args(0) {
             Some(args) if args.is(0, "multi") => match reader.find_end(length)? {
-                None => break "it ends inside a transaction",
+                None => break "unexpected end of file inside a transaction",
                 Some((_, true)) => {}
                 Some((end, false)) => length = end,
             },

@@ -32,7 +32,7 @@ const COMMON_USAGE: &str = "\
 A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).
   --user, --pass             credentials; also REDISCLI_AUTH in the environment
   --tls                      connect with TLS
-  --cacert, --cacertdir      trusted authorities; the system's by default
+  --cacert, --cacertdir      CA certificates; the system's by default
   --cert, --key, --key-pass  a client certificate
   --allow-partial            accept omissions: name them, but exit with status 0
 
@@ -93,12 +93,12 @@ impl Arguments {
                 };
                 found.options.push((arg.clone(), value.clone()));
             } else {
-                return wrong(&format!("{name} is no option"));
+                return wrong(&format!("unknown option {name}"));
             }
         }
         match found.words.len() == words {
             true => Ok(found),
-            false => wrong("so many words make no sense"),
+            false => wrong("wrong number of arguments"),
         }
     }
 
@@ -122,7 +122,7 @@ impl Arguments {
     pub fn number(&self, name: &str) -> Result<Option<u64>, String> {
         let number = |text: &str| {
             text.parse()
-                .map_err(|_| format!("{name} {text}: no number"))
+                .map_err(|_| format!("{name} {text}: not a number"))
         };
         self.value(name).map(number).transpose()
     }

@@ -13,13 +13,13 @@ const USAGE: &str = "\
 usage: quorate backup --from SERVER FOLDER
 
 Writes quorate-DATE.rdb into the folder: keys, functions, users with their password hashes, and cluster-wide settings.
-Only its owner may read the file. `quorate verify` checks it, `quorate restore` makes a new directory of it, and Redis
+Only its owner may read the file. `quorate verify` checks it, `quorate restore` creates a data directory from it, and Redis
 loads it too. The user needs +sync +replconf +info +acl|list +config|get.
-FOLDER may be s3://bucket/folder, with the environment of AWS' own tools (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL,
+FOLDER may be s3://bucket/folder, configured by the standard AWS variables (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL,
 AWS_CA_BUNDLE, HTTPS_PROXY, ..).
   --keep N         remove older backups, so that N remain; not after a backup that ends with status 3
 
-A node makes backups by itself with the setting backup-dir.";
+For scheduled backups, set backup-dir on a node.";
 
 /// The first major version of Redis with users.
 const ACL_SINCE: u32 = 6;
@@ -31,7 +31,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     };
     let keep = arguments.number("--keep")?;
     if keep == Some(0) {
-        return Err("--keep 0 would keep not even this one".into());
+        return Err("--keep must be at least 1".into());
     }
     let location = Location::at(&arguments.words[0])?;
     let mut omissions = Omissions::default();

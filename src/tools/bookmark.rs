@@ -83,7 +83,7 @@ impl Bookmark {
         })?;
         if is_intact && has_all(loader, db, keys)? {
             eprintln!(
-                "an earlier import was interrupted: going on at byte {position} (--restart starts over)"
+                "an earlier import was interrupted: resuming at byte {position} (--restart starts over)"
             );
             return Ok(position);
         }

@@ -19,7 +19,7 @@ use super::status::{Failure, Omissions};
 const USAGE: &str = "\
 usage: quorate export --from SERVER FILE
 
-Writes a snapshot as an RDB file. Reads and writes go on meanwhile. FILE may be s3://bucket/file, a FIFO, or - for
+Writes a snapshot as an RDB file. Reads and writes continue meanwhile. FILE may be s3://bucket/file, a FIFO, or - for
 standard output. A name that ends in .gz or .zst is compressed.
   --target NAME    the server that is to load it: redis-X[.Y] (from 5; redis-8 means 8.0), valkey-X[.Y], or redis or
                    valkey for the newest. What it cannot hold is left out and named. Without --target nothing is left
@@ -153,7 +153,7 @@ fn rewrite(
     mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
 ) -> Result<Copied, String> {
     let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
-    let unwritable = |error: std::io::Error| format!("cannot be written: {error}");
+    let unwritable = |error: std::io::Error| format!("write failed: {error}");
     let mut reader: FileReader<&mut RespClient> =
         FileReader::new(&mut source.link.remote).map_err(damaged)?;
     let (dialect, mut progress) = (reader.dialect(), Progress::begin("exporting", 0));

@@ -14,7 +14,10 @@ impl Filter {
     /// # Errors
     /// An option is invalid.
     pub fn of(arguments: &Arguments) -> Result<Filter, String> {
-        let number = |text: &str| text.parse().map_err(|_| format!("--db {text}: no number"));
+        let number = |text: &str| {
+            text.parse()
+                .map_err(|_| format!("--db {text}: not a number"))
+        };
         let databases: Result<_, _> = arguments.values("--db").map(number).collect();
         if arguments.values("--match").count() > 1 {
             return Err("--match can be given only once".into());

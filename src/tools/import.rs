@@ -95,7 +95,7 @@ pub fn into_directory(
     let has_existed = path.exists();
     if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
         let text =
-            "it is not empty: name a new directory, or import into the running node with --to";
+            "directory not empty: name a new directory, or import into the running node with --to";
         return Err(named(&text).into());
     }
     let (mut source, filter) = Source::open(arguments, source)?;
@@ -221,7 +221,7 @@ impl Source {
             (Err(why), Some(bookmark)) => {
                 bookmark.write(loader.pipeline.confirmed);
                 Err(format!(
-                    "{why}\ninterrupted: the same command goes on where it was"
+                    "{why}\ninterrupted: run the same command to resume"
                 ))
             }
             (Err(why), None) => Err(format!("{why}\ninterrupted: it is safe to import again")),

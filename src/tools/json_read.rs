@@ -63,7 +63,8 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         let mut line: Json = match serde_json::from_slice(text) {
             Ok(line) => line,
             Err(error) if error.is_eof() && !bytes.ends_with(b"\n") => {
-                return each(Piece::Truncated("it ends inside a line"), at).map(|()| at);
+                return each(Piece::Truncated("unexpected end of file inside a line"), at)
+                    .map(|()| at);
             }
             Err(error) => return Err(invalid(&error)),
         };
@@ -97,7 +98,7 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         }
     }
     if is_empty {
-        return Err(format!("it is empty: it ends at byte {position}"));
+        return Err(format!("empty input: end of file at byte {position}"));
     }
     if !has_format {
         each(Piece::NoFormat, position)?;
@@ -146,7 +147,7 @@ impl Key {
         let is_divisible = ["list", "set", "hash", "zset"].contains(&kind);
         match !key.continues || is_divisible && previous.as_ref().is_some_and(is_continued) {
             true => Ok(key),
-            false => Err("it continues a key that the line before does not have".into()),
+            false => Err("continuation of a key that is not on the previous line".into()),
         }
     }
 

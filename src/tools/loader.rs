@@ -181,7 +181,7 @@ impl Loader {
                 println!("the target keeps its own function library: {header}");
             }
             Reply::Error(why) => {
-                let reason = format!("function library that the target refuses: {why}");
+                let reason = format!("function library rejected by the target: {why}");
                 self.omissions().add(&reason, || header.into());
             }
             _ => {}

@@ -58,7 +58,7 @@ fn read(input: &Input, each: &mut Each<'_>) -> Result<u64, String> {
     let (magic, file) = peek(input.read()?, 6).map_err(|error| error.to_string())?;
     match magic.first() {
         None if input.may_be_empty => Ok(0),
-        None => Err("it is empty: it ends at byte 0".into()),
+        None => Err("empty input: end of file at byte 0".into()),
         Some(b'*' | b'#') => each_command(file, 0, each),
         // 0xEF begins a byte order mark.
         Some(b'{' | b' ' | b'\r' | b'\n' | 0xEF) => each_line(file, each),

@@ -189,7 +189,7 @@ impl Pipeline {
                 continue;
             };
             if FATAL.iter().any(|code| error.starts_with(code)) {
-                return Err(format!("the server refuses: {error}"));
+                return Err(format!("the server rejected the request: {error}"));
             }
             errors.push((number, error));
         }
@@ -209,7 +209,7 @@ impl Pipeline {
                 break;
             };
             let Ok(Decoded::Request(length)) = decoder.decode(rest) else {
-                return Err(format!("the server refuses: {next}"));
+                return Err(format!("the server rejected the request: {next}"));
             };
             let args = Args::new(rest, decoder.spans());
             match errors.next_if(|(refused, _)| *refused == number) {
@@ -218,7 +218,7 @@ impl Pipeline {
                 }
                 Some((_, error)) => {
                     self.refused_keys += u64::from(args.is(0, "set") || args.is(0, "restore"));
-                    let reason = format!("key that the target refuses: {error}");
+                    let reason = format!("key rejected by the target: {error}");
                     self.omissions.add_key(&reason, db, args.get(1));
                 }
                 None if args.is(0, "select") => db = parse_int(args.get(1)).unwrap_or(0) as u64,
@@ -231,5 +231,5 @@ impl Pipeline {
 }
 
 fn broken(error: io::Error) -> String {
-    format!("the connection broke: {error}")
+    format!("connection lost: {error}")
 }

@@ -60,7 +60,7 @@ impl Progress {
 
     fn line(&self, keys: u64, bytes: u64) -> String {
         let seconds = self.begun.elapsed().as_secs_f64().max(0.001);
-        let rate = format!("{keys} keys, {:.0} a second", keys as f64 / seconds);
+        let rate = format!("{keys} keys, {:.0} per second", keys as f64 / seconds);
         let megabytes = bytes / 1_000_000;
         match self.whole {
             0 => format!("{}: {megabytes} MB, {rate}", self.what),

@@ -13,7 +13,7 @@ use super::status::{Failure, Omissions};
 const USAGE: &str = "\
 usage: quorate restore BACKUP --dir DIRECTORY
 
-Makes a new directory of a backup, with its users and cluster-wide settings, for a node to start with. Others join that
+Creates a data directory from a backup, with its users and cluster-wide settings. Start a node on it; others join that
 node. BACKUP is a file (also .gz or .zst), - for standard input, or a folder or s3://bucket/folder, of which the newest
 backup is taken.";
 
@@ -40,7 +40,7 @@ fn locate(word: &str) -> Result<PathBuf, String> {
     }
     let location = Location::at(word)?;
     let newest = location.backups()?.pop();
-    let newest = newest.ok_or_else(|| format!("{word}: there is no backup"))?;
+    let newest = newest.ok_or_else(|| format!("{word}: no backup found"))?;
     println!("restoring {newest}");
     Ok(location.path(&newest))
 }

@@ -62,7 +62,7 @@ fn check(
             omissions.add(left_out.what, || show_left_out(&left_out));
             Ok(None)
         }
-        Piece::Item(Item::Library(_), _) => Ok(Some("library of functions")),
+        Piece::Item(Item::Library(_), _) => Ok(Some("function library")),
         Piece::Item(..) | Piece::NoChecksum | Piece::NoFormat => Ok(None),
         Piece::Command(args) => {
             if args.is(0, "select") {

@@ -53,7 +53,11 @@ pub async fn changes(asked: Asked<'_>) -> Outcome {
             let refusal = Refusal::new(StatusCode::GONE, gone.to_string());
             return Err(refusal.with(FIRST, &gone.first.to_string()));
         }
-        None => return Err(Refusal::of_text("SHUTDOWN the node stops".into())),
+        None => {
+            return Err(Refusal::of_text(
+                "SHUTDOWN the node is shutting down".into(),
+            ));
+        }
     };
     let who = session.who();
     let mut stream = Stream {

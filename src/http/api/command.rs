@@ -45,14 +45,14 @@ const AT_ONCE: usize = 8;
 
 /// What is done elsewhere here.
 const ELSEWHERE: &[(&str, &str)] = &[
-    ("subscribe", "GET /v1/subscribe?channel= listens"),
-    ("psubscribe", "GET /v1/subscribe?pattern= listens"),
+    ("subscribe", "use GET /v1/subscribe?channel="),
+    ("psubscribe", "use GET /v1/subscribe?pattern="),
     (
         "ssubscribe",
-        "GET /v1/subscribe listens, to channels and patterns",
+        "use GET /v1/subscribe, which takes channels and patterns",
     ),
-    ("shutdown", "end the process, or ask for it in RESP"),
-    ("monitor", "ask for it in RESP"),
+    ("shutdown", "stop the process, or use RESP"),
+    ("monitor", "use RESP"),
 ];
 
 /// A JSON array is a command, an array of arrays a pipeline, or with `?atomic=true` a transaction.
@@ -89,7 +89,7 @@ pub async fn command(asked: Asked<'_>) -> Outcome {
         Commands::Several(commands) => one_by_one(&session, &commands).await,
     };
     let share = asked.site.room.take(text.len()).ok_or_else(|| {
-        let text = "UNCERTAIN it was done, but other requests take all room for its reply";
+        let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
         Refusal::of_text(text.into())
     })?;
     let text = Payload::within(text.into_bytes(), share)?;
@@ -113,7 +113,7 @@ async fn one_by_one(session: &HttpSession<'_>, commands: &[Command]) -> String {
         };
         left = later;
     }
-    let late = "ERR not carried out: the replies to the commands before it are too long";
+    let late = "ERR not executed: the replies to the preceding commands are too large";
     for _ in left {
         text += &format!(",{}", Refusal::of_text(late.into()).json());
     }
@@ -146,8 +146,9 @@ fn check_type(headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 fn read(body: &[u8]) -> Result<Commands, Refusal> {
-    let wrong =
-        |error: serde_json::Error| Refusal::bad_request(format!("the body is no JSON: {error}"));
+    let wrong = |error: serde_json::Error| {
+        Refusal::bad_request(format!("invalid JSON in the body: {error}"))
+    };
     let value: Value = serde_json::from_slice(body).map_err(wrong)?;
     let items = value.as_array().filter(|items| !items.is_empty());
     let expected = "the body should be an array of a command and its arguments, or of such arrays";
@@ -164,7 +165,10 @@ fn read(body: &[u8]) -> Result<Commands, Refusal> {
     let commands = items.iter().enumerate().map(|(at, item)| {
         let args = item.as_array().filter(|args| !args.is_empty());
         let args = args.ok_or_else(|| {
-            Refusal::bad_request(format!("command {} is no array with a name in it", at + 1))
+            Refusal::bad_request(format!(
+                "command {} is not an array that begins with a name",
+                at + 1
+            ))
         })?;
         command_of(args, at + 1, &mut numbers)
     });
@@ -184,7 +188,7 @@ fn command_of(
     let name = String::from_utf8_lossy(&command[0]).to_lowercase();
     match ELSEWHERE.iter().find(|(other, _)| *other == name) {
         Some((_, instead)) => Err(Refusal::bad_request(format!(
-            "{name} is not for HTTP: {instead}"
+            "{name} is not supported over HTTP: {instead}"
         ))),
         None => Ok(command),
     }
@@ -211,7 +215,7 @@ mod tests {
         };
         assert_eq!(several, [command(&["GET", "a"]), command(&["PING"])]);
         for (body, part) in [
-            ("", "no JSON"),
+            ("", "invalid JSON"),
             ("{}", "should be an array"),
             ("[]", "should be an array"),
             ("[[]]", "command 1 is no array"),

@@ -52,7 +52,7 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
     }
     let reply = session.ask(&scan).await?;
     let [next, found] = reply.items() else {
-        return Err(Refusal::bad_request("SCAN has no such reply"));
+        return Err(Refusal::bad_request("unexpected reply to SCAN"));
     };
     let may_see = session.may_see();
     let names = found.items().iter().filter_map(Reply::as_bytes);

@@ -34,7 +34,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
     query.finish()?;
     if channels.is_empty() && patterns.is_empty() {
         return Err(Refusal::bad_request(
-            "name a 'channel' or a 'pattern', or several",
+            "at least one 'channel' or 'pattern' is required",
         ));
     }
     let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
@@ -45,7 +45,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
         std::iter::once(name).chain(names).collect()
     });
     let failed =
-        |error: io::Error| Refusal::of_text(format!("BUSY no connection can be made: {error}"));
+        |error: io::Error| Refusal::of_text(format!("BUSY cannot open a connection: {error}"));
     let socket = session
         .connect(&commands.collect::<Vec<_>>())
         .map_err(failed)?;
@@ -61,7 +61,7 @@ pub async fn subscribe(asked: Asked<'_>) -> Outcome {
             Some(_) => {}
             None => {
                 return Err(Refusal::of_text(
-                    "SHUTDOWN the node ended the connection".into(),
+                    "SHUTDOWN the node closed the connection".into(),
                 ));
             }
         }

@@ -95,8 +95,7 @@ impl Conditions {
 
 /// The key is not what the client takes it for.
 pub fn changed() -> Refusal {
-    let text =
-        "the key has another version than If-Match or If-None-Match expects: nothing was done";
+    let text = "precondition failed: the key's version does not satisfy If-Match or If-None-Match; nothing was done";
     Refusal::new(StatusCode::PRECONDITION_FAILED, text)
 }
 

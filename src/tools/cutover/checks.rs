@@ -33,7 +33,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     match target.text("quorate_source_phase") {
         "following" => {}
         "" | "left" => {
-            return permanent("the target does not follow a source: run REPLICAOF there".into());
+            return permanent("the target is not a replica: run REPLICAOF there".into());
         }
         phase => {
             return permanent(format!(
@@ -60,13 +60,13 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     // The histories have a common beginning, but the same offset may mean different data in each.
     if ours != theirs && ours == source.text("master_replid2") {
         return Err(Refusal::Transient(format!(
-            "the source was promoted or restarted, and the target, which follows {followed}, still has its \
+            "the source was promoted or restarted, and the target, a replica of {followed}, still has its \
              previous replication id"
         )));
     }
     if ours != theirs {
         return permanent(format!(
-            "the target follows another server, or the source has restarted: the target has replication id \
+            "the target replicates from another server, or the source has restarted: the target has replication id \
              {ours} from {followed}, the source has {theirs}"
         ));
     }

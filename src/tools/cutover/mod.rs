@@ -24,10 +24,10 @@ use checks::{Refusal, check_history, check_link, dropped_writes, is_idle, over_m
 const USAGE: &str = "\
 usage: quorate cutover SOURCE TARGET
 
-SOURCE is the Redis or Valkey master that TARGET follows (REPLICAOF). Its writes are paused until TARGET has all of
+SOURCE is the Redis or Valkey master that TARGET replicates (REPLICAOF). Its writes are paused until TARGET has all of
 them and takes writes itself. Then move your clients, before the pause ends.
 
-It refuses, with status 1 and SOURCE not paused, if TARGET follows another server, the link is down, or SOURCE is a
+It refuses, with status 1 and SOURCE not paused, if TARGET replicates another server, the link is down, or SOURCE is a
 replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its maxmemory, or if SOURCE is
 one of several masters of a Redis Cluster.
   --hold SECONDS   how long writes are paused at SOURCE; 30";
@@ -97,7 +97,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
         false => println!("{target} is at offset {offset}, with omissions, and takes writes."),
     }
     let left = hold.saturating_sub(paused.elapsed()).as_secs();
-    println!("Move your clients there now: {source} holds writes back for {left} seconds more.");
+    println!("Move your clients there now: {source} stays paused for {left} more seconds.");
     Ok(())
 }
 
@@ -155,7 +155,7 @@ impl Cutover {
             Ok(leader) => self.target = leader,
             Err(why) => {
                 eprintln!(
-                    "cannot reach the target's leader ({why}); going on through the follower"
+                    "cannot reach the target's leader ({why}); continuing through the follower"
                 );
                 self.asks_leader = false;
             }
@@ -273,7 +273,7 @@ impl Cutover {
         let (source, target) = (&self.source.endpoint, &self.target.endpoint);
         Err(format!(
             "{why}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
-             before the pause at {source} ends, {} seconds after it began. If {target} still follows, CLIENT \
+             before the pause at {source} ends, {} seconds after it began. If {target} is still a replica, CLIENT \
              UNPAUSE at {source} cancels the cutover.",
             self.hold.as_secs()
         ))

@@ -64,7 +64,12 @@ fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     await_link(&mut second, "up");
     let target = follower_of(replica.port(), 1, &[]);
     let partial = ["--allow-partial", "--hold", "1"];
-    expect_refused(other.port(), &target, &partial, "follows another server");
+    expect_refused(
+        other.port(),
+        &target,
+        &partial,
+        "replicates from another server",
+    );
     expect_refused(
         replica.port(),
         &target,
@@ -74,7 +79,7 @@ fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     let itself = Server::start(1, &[]);
     expect_refused(itself.port(), &target, &partial, "is a quorate node");
     let said = cutover(master.port(), itself.port(), &partial).expect_refusal();
-    assert!(said.contains("does not follow a source"), "{said}");
+    assert!(said.contains("the target is not a replica"), "{said}");
 
     // The replication id is right, and the target cannot reconnect.
     second.expect(&[

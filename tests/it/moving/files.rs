@@ -98,7 +98,7 @@ fn break_once(port: u16, bytes: u64) -> u16 {
 
 #[test]
 fn an_import_that_broke_off_goes_on() {
-    assert!(import_after_a_break("PING").contains("going on at byte"));
+    assert!(import_after_a_break("PING").contains("resuming at byte"));
 }
 
 #[test]
@@ -129,7 +129,10 @@ fn import_after_a_break(between: &str) -> String {
     let file = home.path().join("dump.rdb");
     let import = ["import", text(&file), "--to", &ours];
     let broken = quorate(&import).expect_refusal();
-    assert!(broken.contains("goes on where it was"), "{broken}");
+    assert!(
+        broken.contains("run the same command to resume"),
+        "{broken}"
+    );
     let words: Vec<&str> = between.split(' ').collect();
     assert!(!server.wire().call(&words).is_error(""));
     let said = quorate(&import).expect_done();
