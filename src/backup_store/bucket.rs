@@ -1,6 +1,5 @@
-//! A bucket of S3, or of what speaks its protocol. Where it is and who asks stands in the environment, under the
-//! names that AWS' own programs read (`AWS_ACCESS_KEY_ID`, `AWS_REGION`, `AWS_ENDPOINT_URL`, ..); on their
-//! machines, the machine's role does.
+//! An S3-compatible bucket. The endpoint and credentials come from the standard AWS variables (`AWS_ACCESS_KEY_ID`,
+//! `AWS_REGION`, `AWS_ENDPOINT_URL`, ..), or on AWS from the instance role.
 //!
 //! A key is the path as the user wrote it. Release 1286908 percent-encoded characters such as `ü`, `~` and `%` in the
 //! key itself, so listing, reading and removing also try that spelling.

@@ -1,4 +1,4 @@
-//! An RDB file on its way from a server: looked at as it passes, so that only what is whole arrives.
+//! Copies an RDB stream from a server and validates it on the way, so that only a complete file is kept.
 
 use std::fmt;
 use std::io::{self, Read};

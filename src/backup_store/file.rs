@@ -1,4 +1,4 @@
-//! One file that is written, on this machine.
+//! Writes one backup file, and the trait that local files and bucket uploads share.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};

@@ -1,21 +1,21 @@
-//! Backups, and where they lie: RDB files in a folder, or in a bucket of S3-compatible storage.
+//! Backup storage: RDB files in a folder, or in a bucket of S3-compatible storage.
 //!
 //! ```text
-//! mod.rs        a place, and which backups are there
-//! copy.rs       a file on its way there from a server
+//! mod.rs        a backup location: naming, listing and retention
+//! copy.rs       validates and copies a snapshot from a server
 //! metadata.rs   users and settings in a backup
-//! file.rs       one file, here or in a bucket
-//! output.rs     where an export goes: also pipes, and compression
-//! bucket.rs     a bucket
-//! transport.rs  HTTP requests to one
+//! file.rs       writes one file
+//! output.rs     the destination of an export: also pipes, and compression
+//! bucket.rs     an S3 bucket
+//! transport.rs  HTTP requests to it
 //! ```
 //!
 //! Invariants
-//! - A backup has its name once it is whole, and on the disk. It was read to its end while it was written.
-//! - Nothing is removed but older backups, and what is left of attempts that broke off before them.
-//! - Every call blocks: nothing here runs on a core that serves.
+//! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
+//! - Only older backups are removed, and the remains of attempts that failed before them.
+//! - Every call blocks, so nothing here runs on a serving core.
 //!
-//! Not done here: when one is made (`embed/`, or whoever calls `quorate backup`).
+//! Not done here: scheduling (`assembly/backup_scheduler.rs`, or whoever runs `quorate backup`).
 
 mod bucket;
 mod copy;

@@ -1,4 +1,4 @@
-//! What a core writes down of its shard's changes.
+//! Buffers one shard's changes on its core, and hands them to the feed writer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Who follows, and where he is.
+//! A feed consumer and its cursor.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

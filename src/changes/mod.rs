@@ -1,35 +1,35 @@
-//! The change feed: what happened to which key, in the order of the log, as far back as `change-feed-size` says.
+//! The change feed: which event happened to which key, in log order, retained up to `change-feed-size`.
 //!
 //! ```text
-//! core of a shard                 thread `changes`                    who follows
-//! Pen: what commands changed  --> joins the shards' parts by their
-//!      how far the shard is       places in the log, writes files <-- asks for what comes behind a place
+//! a shard's core                  thread `changes` (FeedWriter)       Consumer
+//! ChangeBuffer: changes, and  --> merges the shards' parts by    <--  reads the changes
+//! the applied log index           version, and writes the files       after a log index
 //! ```
 //!
-//! Every node applies every entry, so each makes the same feed, by itself, with the same indexes.
+//! Every node applies every entry, so each produces the same feed independently, with the same indexes.
 //!
-//! The files lie in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds what
-//! changed behind it, up to the next one's. It begins with the 8 bytes `files::HEAD`, whose last digit is the
-//! layout's version. Records follow; numbers are little-endian:
+//! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
+//! changes after that index, up to the next file's. It begins with the 8 bytes `files::HEAD`, whose last digit is the
+//! format version. Records follow; numbers are little-endian:
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 4 | bytes behind the checksum |
-//! | 4 | CRC-32 of those |
-//! | 8 | log index: up to there, everything is in the file |
-//! | .. | what changed at that index |
+//! | 4 | length of what follows the checksum |
+//! | 4 | CRC-32 of those bytes |
+//! | 8 | log index: the file is complete up to there |
+//! | .. | the changes at that index |
 //!
-//! A change is the database (1 byte, 128 more where it is the whole database that changed), bytes of its name (1),
-//! bytes of the key (4), name, and key. A record without changes says only how far the log has come; the next one
-//! takes its place.
+//! A change is the database (1 byte, plus 128 if the whole database changed), the length of the event name (1), the
+//! length of the key (4), the name, and the key. A record without changes only marks progress; the next record
+//! overwrites it.
 //!
 //! Invariants
-//! - Whoever follows gets each change once and in order, or is told that some are missing.
-//! - What a node applies again when it starts, it writes again: the files never have what the log has lost.
-//! - No core waits for this thread. What it cannot take up in time is missing, for everybody alike, and that is said.
-//! - Whoever reads slowly costs nothing: he reads files.
+//! - A consumer gets each change once and in order, or is told that some are lost.
+//! - A node rewrites the changes that it replays at startup, so the files never hold what the log has lost.
+//! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
+//! - A slow consumer costs nothing: it reads from the files.
 //!
-//! Not done here: what changes are called (`pubsub/notifications.rs`), and who may see them (`http/`).
+//! Not done here: event names (`pubsub/notifications.rs`), and access control (`http/`).
 
 mod buffer;
 mod consumer;

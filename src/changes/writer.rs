@@ -1,4 +1,4 @@
-//! The thread that keeps the changes.
+//! The feed writer: the thread that merges the shards' changes, writes the files and serves consumers.
 
 use std::io;
 use std::path::Path;

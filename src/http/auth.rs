@@ -1,11 +1,10 @@
-//! Whose requests are looked at.
+//! Origin and authentication checks for HTTP requests.
 //!
-//! A browser sends requests for any page that it shows. So nothing is answered that comes from a page of another
-//! origin: `Sec-Fetch-Site` and `Origin` tell, and where a page has had its own name lead to this machine, `Host`
-//! does. A page cannot send `PUT` and `DELETE` to another origin without asking first, nor a body that calls
-//! itself JSON, which `POST` needs.
+//! A browser sends requests on behalf of any page, so cross-origin requests are rejected. `Sec-Fetch-Site` and
+//! `Origin` reveal them, and `Host` reveals DNS rebinding. A page cannot send `PUT` or `DELETE` to another origin
+//! without a preflight, nor a JSON content type, which `POST` requires.
 //!
-//! Who comes from another machine, also by a proxy on this one, has to say a name and a password.
+//! A remote client, also through a proxy on this machine, must give a user name and a password.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,5 +1,5 @@
-//! Who is connected. Where too many are, the one goes that has been silent for longest: so nobody keeps others out
-//! by saying nothing.
+//! The table of HTTP connections. When it is full, the longest idle connection is closed, so idle clients
+//! cannot lock others out.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

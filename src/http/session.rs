@@ -1,4 +1,4 @@
-//! Who makes a request, as the engine knows him: a session of one of the ACL's users, for this request alone.
+//! The engine session of one HTTP request, authenticated as an ACL user.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;

@@ -23,7 +23,7 @@
 //! - A value that this build cannot hold (a module's) is skipped and named, never half taken. An application's own
 //!   is written as a module's (`custom.rs`).
 //!
-//! Not done here: what is done with keys and values (`command/`, `moving/`).
+//! Not done here: what is done with keys and values (`command/`, `tools/`).
 
 mod active_times;
 mod annotate;

@@ -1,4 +1,4 @@
-//! The source's data, which replaces all keys.
+//! The full sync: loads the source's snapshot, which replaces all keys.
 
 use std::cell::RefCell;
 use std::io::{self, Read};

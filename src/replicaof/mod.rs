@@ -1,27 +1,27 @@
-//! Following a Redis or Valkey: its data comes into the log, then each of its writes as it makes them.
+//! `REPLICAOF`: replicates a Redis or Valkey into the log, first its snapshot and then its writes.
 //!
-//! The node that leads asks it, as a replica does, on a thread of its own. What comes goes into the log in batches,
-//! each with how far the cluster is then ([`command::following`](crate::command)). Who leads next goes on from there.
+//! The leader connects as a replica, on a thread of its own. It logs what it receives in batches, each with the
+//! replication offset after it (`command/replicaof.rs`). The next leader resumes from that offset.
 //!
 //! ```text
-//! session.rs   one connection to the source: how it begins, and what it acknowledges
-//! load.rs      its data, which replaces all keys
-//! stream.rs    its writes, in batches that end where a transaction does
-//! reader.rs    the bytes of that stream as commands
-//! batch.rs     what is logged together
-//! translate.rs a command of the source as the log has it
+//! session.rs   one connection to the source: handshake and PSYNC
+//! load.rs      the full sync, which replaces all keys
+//! stream.rs    the writes, in batches that never split a transaction
+//! reader.rs    splits the stream into commands
+//! batch.rs     commands that are logged together
+//! translate.rs a command of the source as a log entry
 //! ```
 //!
 //! Invariants
-//! - An offset is acknowledged once a quorum has all before it on disk: `WAIT` at the source means that.
+//! - An offset is acknowledged once a quorum has everything before it on disk: `WAIT` at the source means that.
 //! - No offset past a dropped write is acknowledged. The count of those is in the catalog, and changes with the
 //!   offset. Only a full sync resets it.
 //! - That count is unknown after a full sync below cluster version 2. Nothing is acknowledged then, and the first
 //!   connection at version 2 asks for a full sync.
-//! - A batch that another leader has overtaken changes nothing.
-//! - Nothing goes before the source has begun to send data of a version that this build knows.
+//! - A batch from a leader that another one has superseded changes nothing.
+//! - No key is deleted before the source has begun to send a snapshot of a version that this build reads.
 //!
-//! Not done here: what is refused to clients meanwhile (`node/`).
+//! Not done here: refusing clients' writes meanwhile (`node/`).
 
 mod batch;
 mod load;

@@ -1,4 +1,4 @@
-//! One connection to the source.
+//! One connection to the source: handshake, `PSYNC`, then a full or partial sync.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the source writes, as it sends it to its replicas.
+//! Applies the source's replication stream in batches, and acknowledges offsets.
 
 use std::collections::HashSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! Commands as the log has them.
+//! Translates the source's commands into log entries.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

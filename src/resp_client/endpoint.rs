@@ -1,4 +1,4 @@
-//! Where another server is, and how it lets this process in.
+//! A server's address, credentials and TLS settings, and how to connect with them.
 
 use std::fmt;
 use std::io;

@@ -1,11 +1,11 @@
-//! Another server that speaks RESP, asked by a thread that waits for its answers.
+//! A blocking RESP client for other servers, over TCP, TLS or a Unix socket.
 //!
 //! Invariants
-//! - Nothing here runs on a core that serves: every call blocks.
-//! - A server that is silent is given up after a time ([`RespClient::set_timeout`]).
-//! - What a server claims of its answers' length reserves no memory.
+//! - Every call blocks, so nothing here runs on a serving core.
+//! - Reads and writes time out ([`RespClient::set_timeout`]).
+//! - A length that a server claims reserves no memory.
 //!
-//! Not done here: what is asked (`follow/`, `moving/`).
+//! Not done here: parsing (`resp/`), and which commands are sent (`replicaof/`, `tools/`).
 
 mod endpoint;
 mod info;

@@ -1,4 +1,4 @@
-//! The words behind a program's name.
+//! A tool's command-line arguments, with the connection options that all tools share.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `quorate backup`: a snapshot with users and settings, into a folder or a bucket of which the newest stay.
+//! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups.
 
 use crate::backup_store::{Location, Metadata};
 use crate::catalog::Catalog;

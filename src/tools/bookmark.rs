@@ -1,4 +1,4 @@
-//! How far an interrupted import of a snapshot got, in a file beside the imported one.
+//! The resume position of an interrupted snapshot import, stored beside the imported file.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,15 +1,14 @@
-//! Moving in and out: what `quorate import`, `export` and their like do. Each is a program of its own beside the
-//! server, and asks servers as any client does.
+//! The migration and backup tools: subcommands of the binary that talk to servers as ordinary clients.
 //!
-//! | word | what it does | file |
+//! | subcommand | what it does | file |
 //! |---|---|---|
-//! | `import` | files or a live server into a running cluster, or into a new directory | `import.rs` |
-//! | `restore` | the same for a backup, into a new directory | `restore.rs` |
-//! | `export` | a running node's data into an RDB file, or as JSON | `export.rs` |
-//! | `backup` | the same into a folder or a bucket, of which the newest stay | `backup.rs` |
-//! | `verify` | reads a file to its end | `verify.rs` |
-//! | `compare` | what two servers hold | `compare.rs` |
-//! | `cutover` | from a Redis that is followed to who follows it | `cutover/` |
+//! | `import` | loads files or a live server into a running cluster, or into a new directory | `import.rs` |
+//! | `restore` | loads a backup into a new directory | `restore.rs` |
+//! | `export` | writes a running server's data as an RDB file, or as JSON | `export.rs` |
+//! | `backup` | writes a backup to a folder or bucket, and prunes old ones | `backup.rs` |
+//! | `verify` | validates a file | `verify.rs` |
+//! | `compare` | compares the data of two servers | `compare.rs` |
+//! | `cutover` | switches from a Redis master to the cluster that replicates it | `cutover/` |
 //!
 //! ```text
 //! input.rs, manifest.rs -> pieces.rs (aof.rs, json_read.rs) -> survey.rs, then replay.rs -> loader.rs -> pipeline.rs
@@ -17,11 +16,11 @@
 //! ```
 //!
 //! Invariants
-//! - A file is read to its end before anything of it is written anywhere: what is wrong with it is said first.
-//! - What cannot be taken is counted and named, and does not stop the rest. The status is then not 0
+//! - A file is validated to its end before any of it is written to the target.
+//! - What cannot be transferred is counted and named, and does not stop the rest. The exit status is then not 0
 //!   (`status.rs`).
 //!
-//! Not done here: following a running Redis (`follow/`), the format (`rdb/`).
+//! Not done here: continuous replication (`replicaof/`), and the file format (`rdb/`).
 
 mod aof;
 mod arguments;

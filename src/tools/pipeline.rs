@@ -1,4 +1,4 @@
-//! Many commands to a server, and what it says of them.
+//! Sends commands to a server in pipelined batches, and collects their errors.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

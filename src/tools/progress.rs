@@ -1,4 +1,4 @@
-//! How far a program is, for who waits: a line that is written anew, or where nobody sees that, one now and then.
+//! Progress output: one line that is redrawn on a terminal, and a periodic line elsewhere.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::time::{Duration, Instant};

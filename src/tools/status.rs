@@ -1,4 +1,4 @@
-//! The exit status of a tool: 0 only if everything arrived.
+//! The exit status of a tool: 0 only if nothing was omitted.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! What has to be true of both servers for a cutover, judged by their `INFO`.
+//! The preconditions of a cutover, checked against the `INFO` of both servers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `quorate cutover`: from a Redis that is followed to the cluster that follows it, without a write lost.
+//! `quorate cutover`: switches from a Redis master to the cluster that replicates it, without losing a write.
 //!
 //! 1. Check both servers (`checks.rs`). Nothing has changed yet.
 //! 2. Pause the source's writes, and wait until the target has reached the source's offset.
