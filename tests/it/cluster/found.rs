@@ -133,7 +133,7 @@ fn nodes_find_each_other_by_dns() {
     let source = format!("dns:_quorate._tcp.test@127.0.0.1:{port}");
     start(&mut cluster, 0..3, &source, "3");
     eventually("they have asked", || {
-        cluster.said(2).contains(" names 127.0.0.1")
+        cluster.said(2).contains(" found 127.0.0.1")
     });
     assert_eq!(cluster.field(0, "raft_voters"), "");
     // Names that come later are followed.
