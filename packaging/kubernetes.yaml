@@ -1,8 +1,8 @@
-# Three nodes of quorate that find each other by the names of their service. They need a file with their secrets
-# first, `cluster-secret ..` and `requirepass ..` on two lines:
+# Three quorate nodes that discover each other through their service's DNS names. First create a secret from a
+# file with two lines, `cluster-secret ..` and `requirepass ..`:
 #   kubectl create secret generic quorate --from-file=quorate.conf
 #
-# Prometheus finds /metrics at the port `http`, as a user with a password: see docs/operations.md.
+# Prometheus scrapes /metrics on the port `http`, as a user with a password: see docs/operations.md.
 #
 # io_uring has to be allowed: by a seccomp profile of your own that allows io_uring_*, or by Unconfined as here.
 apiVersion: v1
@@ -12,7 +12,7 @@ metadata:
   labels: {app: quorate}
 spec:
   clusterIP: None
-  # Before they are ready they have to find each other.
+  # Discovery must work before the pods are ready.
   publishNotReadyAddresses: true
   selector: {app: quorate}
   ports:

@@ -24,7 +24,8 @@ impl NodeAddress {
     /// Where no port is left above `port`.
     pub fn new(host: impl Into<String>, port: u16) -> Result<Self, String> {
         let peer_port = port.checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
-            format!("port {port} leaves no peer port {PEER_PORT_OFFSET} above: give one (host:port@peerport)")
+            format!("port {port} is too high for the default peer port (port + {PEER_PORT_OFFSET}): specify one \
+                 as host:port@peerport")
         })?;
         Ok(NodeAddress {
             host: host.into(),
@@ -72,7 +73,7 @@ impl FromStr for NodeAddress {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong =
-            || format!("'{text}' is no node address: write host:port or host:port@peerport");
+            || format!("invalid node address '{text}': expected host:port or host:port@peerport");
         let (client, peer_port) = match text.split_once('@') {
             Some((client, peer)) => (client, Some(peer.parse().map_err(|_| wrong())?)),
             None => (text, None),

@@ -74,7 +74,7 @@ pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
     match error {
         fjall::Error::Io(error) => Fatal::io("using the database in", path, error),
         fjall::Error::Locked => Fatal::Setup(format!(
-            "the database in {} is in use by another process: stop it, or give this node a directory of its own",
+            "the database in {} is in use by another process: stop it, or give this node its own directory",
             path.display()
         )),
         fjall::Error::InvalidVersion(Some(_)) => Fatal::Setup(format!(
@@ -113,7 +113,7 @@ impl Guarded {
 fn said(payload: &dyn Any) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     let owned = payload.downcast_ref::<String>().map(String::as_str);
-    text.or(owned).unwrap_or("the storage engine gave up")
+    text.or(owned).unwrap_or("the storage engine panicked")
 }
 
 /// Has this process keep the panics of [`guarded`] threads for their [`Fatal`], place included; all
@@ -241,9 +241,9 @@ mod tests {
             let answer: Result<(), Fatal> = guarded(Path::new("/data"), || panic!("level count"));
             answer.unwrap_err().to_string()
         };
-        assert!(fail().starts_with("damaged: the database in /data: level count"));
+        assert!(fail().starts_with("data corruption: the database in /data: level count"));
         quiet_panics();
-        assert!(fail().starts_with("damaged: the database in /data: level count (src/"));
+        assert!(fail().starts_with("data corruption: the database in /data: level count (src/"));
         guarded(Path::new("/data"), || Ok(())).unwrap();
     }
 }

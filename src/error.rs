@@ -54,22 +54,21 @@ impl fmt::Display for Unavailable {
             Unavailable::NotLeader { leader, address } => {
                 write!(
                     f,
-                    "CLUSTERDOWN node {leader} at {address} leads, not this one"
+                    "CLUSTERDOWN not the leader: the leader is node {leader} at {address}"
                 )
             }
             Unavailable::Busy(what) => write!(f, "BUSY {what}"),
             Unavailable::NoReplicas => f.write_str(
-                "NOREPLICAS a voter cannot be reached, nothing was written: durability 'all' needs \
-                 every one",
+                "NOREPLICAS a voter is unreachable and durability 'all' requires every voter; nothing was written",
             ),
             Unavailable::Stopping => f.write_str("SHUTDOWN the node is stopping"),
             Unavailable::NoRoom(why) => write!(
                 f,
-                "MISCONF the disk of this node is full, and it goes on once there is room: {why}"
+                "MISCONF disk full on this node; it resumes when space is available: {why}"
             ),
             Unavailable::Loading => f.write_str("LOADING Redis is loading the dataset in memory"),
             Unavailable::Witness => {
-                f.write_str("CLUSTERDOWN this node is a witness, without any data")
+                f.write_str("CLUSTERDOWN this node is a witness and stores no data")
             }
             Unavailable::Uncertain => {
                 f.write_str("UNCERTAIN the write may or may not have been applied")
@@ -111,7 +110,7 @@ impl fmt::Display for Fatal {
                 write!(f, "{doing} {}: {source}", path.display())?;
                 f.write_str(advice(source))
             }
-            Fatal::Corrupt { what } => write!(f, "damaged: {what}"),
+            Fatal::Corrupt { what } => write!(f, "data corruption: {what}"),
             Fatal::Setup(what) => f.write_str(what),
         }
     }
@@ -137,9 +136,9 @@ pub fn system_error(error: &(dyn std::error::Error + 'static)) -> Option<io::Err
 pub fn advice(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE) => ": too few file descriptors, raise ulimit -n",
-        Some(libc::ENOSPC | libc::EDQUOT) => ": the disk is full, make room",
+        Some(libc::ENOSPC | libc::EDQUOT) => ": the disk is full, free some space",
         Some(libc::EACCES | libc::EPERM | libc::EROFS) => {
-            ": it must be writable for the user that runs this"
+            ": it must be writable by the user that runs quorate"
         }
         _ => "",
     }

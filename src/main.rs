@@ -132,12 +132,14 @@ fn run(config: Config) -> Result<(), Fatal> {
             // Without TLS there is nothing to be read again, and as in Redis nothing happens.
             handshakes.iter().for_each(Handshakes::read_again);
         }
-        tracing::info!("a signal came: stopping");
+        tracing::info!("received a signal: shutting down");
         node.stop();
     };
     let waiting = std::thread::Builder::new().name("signals".into());
     let waiting = waiting.spawn(signalled);
-    waiting.map_err(|error| Fatal::Setup(format!("no thread to wait for signals: {error}")))?;
+    waiting.map_err(|error| {
+        Fatal::Setup(format!("cannot start the signal handler thread: {error}"))
+    })?;
     running.wait()?;
     tracing::info!("stopped");
     Ok(())
@@ -147,7 +149,7 @@ fn run(config: Config) -> Result<(), Fatal> {
 fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
     tracing::info!("quorate {VERSION} on {listening}");
     let raft = if layout.dedicated {
-        "one of them Raft's own"
+        "one dedicated to Raft"
     } else {
         "Raft shares the first"
     };
@@ -192,7 +194,7 @@ fn placement(config: &Config) -> (Layout, Vec<usize>) {
         cpus.clear();
     } else if cpus.len() < cores || cpus.iter().any(|cpu| !allowed.contains(cpu)) {
         tracing::warn!(
-            "{cores} cores were asked for and {} may be used: none is pinned",
+            "{cores} cores requested, but only {} CPUs are available: not pinning",
             candidates.len()
         );
         cpus.clear();

@@ -39,7 +39,7 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
         Err(error) => return Err(Fatal::io("reading", path, error)),
     };
     let Some(said) = said else {
-        let what = format!("{} holds no version", path.display());
+        let what = format!("{} does not contain a valid version", path.display());
         return Err(Fatal::Corrupt { what });
     };
     version::check(said).map_err(|why| Fatal::Setup(format!("{}: {why}", directory.display())))

@@ -323,7 +323,7 @@ impl Catalog {
         });
         self.owners = owned.collect();
         self.source = self.read_source().map_err(|()| {
-            let what = "the catalog says of a source what this build does not know";
+            let what = "the catalog has a REPLICAOF source record that this build cannot read";
             format!("{what}: {}", version::ADVICE)
         })?;
         (self.version, self.settings) = (version, settings);

@@ -44,5 +44,7 @@ pub fn check(version: u16) -> Result<(), String> {
 
 /// What is said of a node that speaks `spoken` at most, in a cluster of `version`.
 pub fn too_low(version: u16, spoken: u16) -> String {
-    format!("the cluster speaks version {version} and this node {spoken} at most: {ADVICE}")
+    format!(
+        "the cluster is at version {version}, but this node supports only up to {spoken}: {ADVICE}"
+    )
 }

@@ -138,7 +138,7 @@ impl CheckpointDb {
             let below = self.pinned();
             let below = below.filter(|(meta, _)| Some(meta.origin.index) == since);
             let Some((meta, pinned)) = below else {
-                let why = "the checkpoint that this one stands on is another by now: this is a bug";
+                let why = "the base of this incremental checkpoint has changed: this is a bug";
                 return Err(io::Error::other(why));
             };
             (layers, images) = (meta.layers, pinned);
@@ -275,7 +275,7 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fata
     let open = |layer: &Layer| {
         let name = layer.image_name();
         if !database.keyspace_exists(&name) {
-            return Err(damaged(format!("{name} is not there")));
+            return Err(damaged(format!("{name} is missing")));
         }
         database
             .keyspace(&name, image_options)

@@ -168,7 +168,7 @@ impl Reading {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
                 let mut cutter = cut();
                 let mut pieces = cutter.chunk(&chunk).map_err(|why| Fatal::Corrupt {
-                    what: format!("a chunk of the checkpoint: {}", why.0),
+                    what: format!("invalid checkpoint chunk: {}", why.0),
                 })?;
                 pieces.try_for_each(|piece| pipe.put(piece))
             }
@@ -200,7 +200,7 @@ impl Pipe {
                 .unwrap_or_else(PoisonError::into_inner);
         }
         if state.dropped {
-            return Err(Fatal::Setup("nobody reads the checkpoint any more".into()));
+            return Err(Fatal::Setup("the checkpoint's reader has closed".into()));
         }
         state.pieces.push_back(piece);
         if let Some(waker) = state.waiting.take() {

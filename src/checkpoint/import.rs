@@ -56,7 +56,7 @@ impl Import {
     ) -> io::Result<()> {
         while self.announced.is_none() {
             let Some(piece) = pieces.next().await else {
-                let why = "the checkpoint that is being received ends early";
+                let why = "the incoming checkpoint is truncated";
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
             };
             self.take(&piece?).await?;
@@ -81,9 +81,9 @@ impl Import {
                     .try_put(chunk)
                     .map_err(|refused| match refused {
                         Refused::Failed(error) => error,
-                        Refused::Full(_) => {
-                            io::Error::other("another feeder took the room: this is a bug")
-                        }
+                        Refused::Full(_) => io::Error::other(
+                            "another producer filled the checkpoint queue: this is a bug",
+                        ),
                     })?
             }
         }
@@ -108,18 +108,13 @@ impl Import {
     /// When pieces are missing. The one before is in place. A failed write is retried until the store is dropped.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         if !self.sealed {
-            return Err(io::Error::other(
-                "the checkpoint was not received to its end",
-            ));
+            return Err(io::Error::other("the incoming checkpoint is incomplete"));
         }
         self.writer.finish().await
     }
 }
 
 fn bad_piece(number: u64, error: &ImageError) -> io::Error {
-    let what = format!(
-        "piece {number} of the checkpoint that is being received: {}",
-        error.0
-    );
+    let what = format!("piece {number} of the incoming checkpoint: {}", error.0);
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

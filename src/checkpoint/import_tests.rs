@@ -111,7 +111,7 @@ fn what_was_announced_must_come() {
     forged.push(cutter.end().into());
     let mut import = import(&store, &meta);
     let refused = take_all(&mut import, &forged).unwrap_err();
-    assert!(refused.to_string().contains("were announced"), "{refused}");
+    assert!(refused.to_string().contains(", expected"), "{refused}");
     assert!(wait(import.finish()).is_err());
     assert!(store.newest().is_none());
 }

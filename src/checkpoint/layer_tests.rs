@@ -197,7 +197,7 @@ fn a_row_that_is_missing_in_any_layer_is_noticed() {
         });
         let what = refusal(dir.path());
         assert!(
-            what.contains("rows that sum up to") && what.contains(image),
+            what.contains("rows with checksum") && what.contains(image),
             "{what}"
         );
     }

@@ -96,9 +96,7 @@ where
         joined
             .map(|result| {
                 result.unwrap_or_else(|_| {
-                    Err(Fatal::Setup(
-                        "a thread that read the checkpoint died".into(),
-                    ))
+                    Err(Fatal::Setup("a checkpoint reader thread panicked".into()))
                 })
             })
             .collect()
@@ -206,8 +204,7 @@ impl Load<'_> {
         for (layer, found) in self.meta.layers.iter().zip(tallies) {
             if layer.tally != *found {
                 let what = format!(
-                    "checkpoint {}: it has {} rows that sum up to {:016x} where {} with {:016x} were \
-                     written",
+                    "checkpoint {}: found {} rows with checksum {:016x}, expected {} with {:016x}",
                     layer.image_name(),
                     found.rows,
                     found.sum,
@@ -220,7 +217,7 @@ impl Load<'_> {
         let (found, written) = (self.entries.load(Ordering::Relaxed), self.meta.entries);
         if found != written {
             let what = format!(
-                "checkpoint {}: it has {found} entries where there were {written}",
+                "checkpoint {}: found {found} entries, expected {written}",
                 image_name(self.meta.generation)
             );
             return Err(Fatal::Corrupt { what });
@@ -247,7 +244,7 @@ impl Load<'_> {
         match self.checkpoint_db.fatal(error) {
             Fatal::Corrupt { what } => Fatal::Corrupt {
                 what: format!(
-                    "{what} ({}, behind row {})",
+                    "{what} ({}, after row {})",
                     self.meta.layers[fault.layer].image_name(),
                     name(&fault.row)
                 ),

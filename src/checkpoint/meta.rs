@@ -127,7 +127,7 @@ impl CheckpointMeta {
             .split_last_chunk::<8>()
             .ok_or(ImageError("too short"))?;
         if xxh3_64(content) != u64::from_le_bytes(*checksum) {
-            return Err(ImageError("its checksum does not fit"));
+            return Err(ImageError("checksum mismatch"));
         }
         let mut reader = ImageReader::new(content);
         if (reader.byte()?, reader.byte()?) != (MANIFEST_VERSION, CHUNK_VERSION) {

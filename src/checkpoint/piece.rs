@@ -136,10 +136,10 @@ impl Joiner {
         let sum = reader.u64()?;
         let (kind, number) = (reader.byte()?, reader.u64()?);
         if number != self.chain.number {
-            return Err(ImageError("it is not the next one"));
+            return Err(ImageError("out of sequence"));
         }
         if xxh3_64_with_seed(&piece[SUM_BYTES..], self.chain.sum) != sum {
-            return Err(ImageError("its checksum does not fit"));
+            return Err(ImageError("checksum mismatch"));
         }
         let joined = match kind {
             HEAD if number == 0 => {
@@ -161,7 +161,7 @@ impl Joiner {
                 let digest = digest.map_err(|_| ImageError("no digest"))?;
                 Joined::End(Digest::from_bytes(digest))
             }
-            _ => return Err(ImageError("a piece of this kind cannot be here")),
+            _ => return Err(ImageError("unexpected kind of piece")),
         };
         self.chain = Chain {
             sum,

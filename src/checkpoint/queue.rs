@@ -217,7 +217,7 @@ impl State {
     fn failure(&self) -> io::Error {
         match &self.failed {
             Some((kind, why)) => io::Error::new(*kind, why.clone()),
-            None => io::Error::other("the checkpoint was ended"),
+            None => io::Error::other("the checkpoint was aborted"),
         }
     }
 

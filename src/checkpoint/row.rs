@@ -217,7 +217,7 @@ pub(super) fn check(key: &[u8], value: &[u8]) -> Result<Tally, ImageError> {
         .ok_or(ImageError("too short"))?;
     let sum = u64::from_le_bytes(*sum);
     if checksum(key, content) != sum {
-        return Err(ImageError("its checksum does not fit"));
+        return Err(ImageError("checksum mismatch"));
     }
     Ok(Tally { rows: 1, sum })
 }
@@ -266,7 +266,7 @@ impl RowReader {
             && entry.key != name
             && long_name(entry.key).as_deref() != Some(name)
         {
-            return Err(ImageError("it holds another key"));
+            return Err(ImageError("key mismatch"));
         }
         emit(record, content);
         Ok(())
@@ -308,7 +308,7 @@ impl RowReader {
             return Ok(());
         };
         if (parts.number, parts.next) != (number, part) {
-            return Err(ImageError("the part before it is missing"));
+            return Err(ImageError("the preceding part is missing"));
         }
         parts.next += 1;
         parts.bytes.extend_from_slice(content);
@@ -323,7 +323,7 @@ impl RowReader {
     fn no_parts(&self) -> Result<(), ImageError> {
         match self.parts {
             None => Ok(()),
-            Some(_) => Err(ImageError("parts before it are missing")),
+            Some(_) => Err(ImageError("preceding parts are missing")),
         }
     }
 
@@ -335,7 +335,7 @@ impl RowReader {
         self.no_parts()?;
         match self.awaited.is_empty() {
             true => Ok(()),
-            false => Err(ImageError("a record before it is missing")),
+            false => Err(ImageError("a preceding record is missing")),
         }
     }
 }
@@ -343,6 +343,6 @@ impl RowReader {
 fn whole_record(bytes: &[u8]) -> Result<Record<'_>, ImageError> {
     match read_record(bytes)? {
         (record, length) if length == bytes.len() => Ok(record),
-        _ => Err(ImageError("bytes behind its record")),
+        _ => Err(ImageError("trailing bytes after the record")),
     }
 }

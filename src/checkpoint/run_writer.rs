@@ -166,7 +166,7 @@ impl<'d> RunWriter<'d> {
         // A layer may do with fewer.
         if found > announced || (found < announced && self.layer.kept.is_empty()) {
             return Err(io::Error::other(format!(
-                "{found} entries were captured of {announced}: this is a bug"
+                "captured {found} entries, expected {announced}: this is a bug"
             )));
         }
         if !self.run.items.is_empty() {

@@ -70,7 +70,7 @@ impl Sheet {
         }
         if image.entries.len() as u64 != image.announced {
             let (found, announced) = (image.entries.len(), image.announced);
-            let what = format!("{found} entries where there were {announced}: this is a bug");
+            let what = format!("found {found} entries, expected {announced}: this is a bug");
             return Err(io::Error::other(what));
         }
         let mut layers = below.map_or(Vec::new(), |(meta, _)| meta.layers.clone());
@@ -444,7 +444,9 @@ impl Feeder {
                 locked(&sheet.chunks).push(chunk.into());
                 Ok(())
             }
-            _ => Err(Refused::Failed(io::Error::other("it was given up"))),
+            _ => Err(Refused::Failed(io::Error::other(
+                "the checkpoint was aborted",
+            ))),
         }
     }
 

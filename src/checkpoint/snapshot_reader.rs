@@ -173,7 +173,7 @@ impl Shared {
         }
         if over(&state) {
             return Err(Fatal::Setup(
-                "the shards take no more of the checkpoint".into(),
+                "the shards stopped reading the checkpoint".into(),
             ));
         }
         state.lanes[shard].chunks.push_back(chunk);

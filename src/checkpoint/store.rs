@@ -116,7 +116,7 @@ impl Store {
             *current = Arc::downgrade(&queue);
             return Ok(Writer::new(queue));
         }
-        Err(io::Error::other("the checkpoint's thread has ended"))
+        Err(io::Error::other("the checkpoint thread has exited"))
     }
 
     /// Resolves when no checkpoint is being written or cleared away. Another may begin before the
@@ -174,12 +174,12 @@ fn work(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, bus
             busy,
         };
         if let Err(error) = write(checkpoint_db, &job, generation) {
-            tracing::warn!(%error, "the checkpoint could not be written; the one before stays");
+            tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             job.queue.fail(&error);
             checkpoint_db.discard();
         }
         if let Err(error) = checkpoint_db.sweep() {
-            tracing::warn!(%error, "a superseded checkpoint could not be removed");
+            tracing::warn!(%error, "cannot remove a superseded checkpoint");
             checkpoint_db.discard();
         }
     }
@@ -207,7 +207,7 @@ struct Ending<'j> {
 impl Drop for Ending<'_> {
     fn drop(&mut self) {
         self.queue
-            .fail(&io::Error::other("the checkpoint was ended"));
+            .fail(&io::Error::other("the checkpoint was aborted"));
         self.busy.end();
     }
 }
@@ -263,8 +263,7 @@ fn sealed(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
         return Ok(());
     }
     let what = format!(
-        "the checkpoint that was received has {} entries with digest {}; {} with {digest} were \
-         announced",
+        "the received checkpoint has {} entries with digest {}, expected {} with {digest}",
         runs_written.digest.entries(),
         runs_written.digest,
         digest.entries()

@@ -409,13 +409,13 @@ fn a_damaged_row_is_refused_by_name() {
     write(&Store::open(kept.path()).unwrap(), 5, &model(1, 300), 2);
     type Change = fn(&fjall::Keyspace);
     let changes: [(&str, Change); 6] = [
-        ("key:123\": its checksum", |image| {
+        ("key:123\": checksum mismatch", |image| {
             let (row, mut value) = row_of(image, b"key:123");
             let last = value.len() - 1;
             value[last] ^= 1;
             image.insert(row, value).unwrap();
         }),
-        ("key:124\": its checksum", |image| {
+        ("key:124\": checksum mismatch", |image| {
             let (row, _) = row_of(image, b"key:124");
             let (_, value) = row_of(image, b"key:125");
             image.insert(row, value).unwrap();
@@ -424,15 +424,15 @@ fn a_damaged_row_is_refused_by_name() {
             let (row, _) = row_of(image, b"key:126");
             image.insert(row, b"").unwrap();
         }),
-        ("rows that sum up to", |image| {
+        ("rows with checksum", |image| {
             let (row, _) = row_of(image, b"key:127");
             image.remove(row).unwrap();
         }),
-        ("part before it is missing", |image| {
+        ("preceding part is missing", |image| {
             let (row, _) = row_of(image, &2u32.to_be_bytes());
             image.remove(row).unwrap();
         }),
-        ("parts before it are missing", |image| {
+        ("preceding parts are missing", |image| {
             let (row, _) = row_of(image, &3u32.to_be_bytes());
             image.remove(row).unwrap();
         }),
@@ -514,7 +514,7 @@ fn a_chunk_that_is_none_or_is_missing_fails_the_checkpoint() {
         .try_put(vec![crate::value::chunk::CHUNK_VERSION, 99])
         .unwrap();
     let error = wait(writer.finish()).unwrap_err();
-    assert!(error.to_string().contains("kind of record"), "{error}");
+    assert!(error.to_string().contains("unknown record type"), "{error}");
     let writer = begin(&store, 7);
     let mut chunk = Vec::new();
     begin_chunk(&mut chunk);
@@ -522,7 +522,7 @@ fn a_chunk_that_is_none_or_is_missing_fails_the_checkpoint() {
     writer.feeder().try_put(chunk).unwrap();
     let error = wait(writer.finish()).unwrap_err();
     assert!(
-        error.to_string().contains("0 entries were captured of 3"),
+        error.to_string().contains("captured 0 entries, expected 3"),
         "{error}"
     );
     assert_eq!(store.newest().unwrap().origin.index, 5);

@@ -47,7 +47,7 @@ impl Writer {
         let (outcome, done) = oneshot::channel();
         self.queue.seal(Seal { digest, outcome });
         let done = answer(done).await;
-        done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was given up")))
+        done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 
     /// Completes the checkpoint once what was fed is written and synced. To be called when every
@@ -62,7 +62,7 @@ impl Writer {
         self.finishing = true;
         self.queue.finish(outcome);
         let done = answer(done).await;
-        done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was given up")))
+        done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 
     /// Gives the checkpoint up; the one before stays.

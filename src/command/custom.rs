@@ -98,14 +98,16 @@ pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
 pub fn register(spec: Spec, function: Function) -> Result<(), String> {
     let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(all) = &mut *registered else {
-        let text = "is registered too late: do it before the process starts its first node";
+        let text = "is registered too late: register it before the process starts its first node";
         return Err(format!("the command '{}' {text}", spec.name));
     };
     if all.iter().any(|(other, _)| other.name == spec.name) {
-        return Err(format!("there are two commands '{}'", spec.name));
+        return Err(format!("duplicate command '{}'", spec.name));
     }
     if all.len() == COUNT_MAX {
-        return Err(format!("an application has {COUNT_MAX} commands at most"));
+        return Err(format!(
+            "an application can register at most {COUNT_MAX} commands"
+        ));
     }
     all.push((spec, function));
     Ok(())

@@ -74,7 +74,7 @@ pub(super) fn run(
     let index = Version(context.version).index();
     if index != 0 && index == SKIPPED.load(Ordering::Relaxed) {
         return Err(Error::fixed(
-            "ERR this script is skipped: skip-scripts-of-entry names its entry",
+            "ERR script skipped: skip-scripts-of-entry names its log entry",
         ));
     }
     if let Some(outcome) = custom::run(spec, context, args, inner) {
@@ -96,7 +96,7 @@ pub(super) fn run(
     let revised = context.revised.clone();
     let catalog = revised.as_deref().unwrap_or(context.catalog);
     let allowed = Allowed::of(catalog, context, &keys);
-    tracing::debug!("a script runs at entry {index}");
+    tracing::debug!("running a script at entry {index}");
     if is_function {
         let found = catalog.function(args.get(1));
         let found =

@@ -43,7 +43,7 @@ pub fn rename(old: &str, new: &str) -> Result<(), String> {
 fn rename_in(names: &mut Names, old: &str, new: &str) -> Result<(), String> {
     let (old, new) = (old.to_lowercase(), new.to_lowercase());
     if old.contains('|') {
-        return Err("a subcommand is renamed with its container".into());
+        return Err("a subcommand cannot be renamed separately from its container".into());
     }
     if new != old && names.contains_key(&new) {
         return Err("Target command name already exists".into());
@@ -83,7 +83,7 @@ mod tests {
             (
                 "config|get",
                 "x",
-                "a subcommand is renamed with its container",
+                "a subcommand cannot be renamed separately from its container",
             ),
         ] {
             assert_eq!(rename(old, new), Err(why.into()), "{old}");

@@ -195,8 +195,8 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     if keys > 0 && !is_asked_again {
         context.change_catalog(Change::ask_to_follow(host, port, context.now_ms))?;
         return Err(Error::new(format!(
-            "ERR the {keys} keys that are here would be replaced with those of {host}:{port}: say it once \
-             more within a minute, and they are"
+            "ERR this would replace the {keys} existing keys with the dataset of {host}:{port}: repeat the \
+             command within a minute to confirm"
         )));
     }
     // Positions of the log are unlike each other.
@@ -219,11 +219,11 @@ fn step(
     });
     let Some(source) = source else {
         return Err(Error::new(format!(
-            "{OVERTAKEN} the cluster is elsewhere by now"
+            "{OVERTAKEN} the cluster's replication offset has changed"
         )));
     };
     let reached = Reached::read(args.get(3));
-    let reached = reached.ok_or(Error::fixed("ERR no such place of a source"))?;
+    let reached = reached.ok_or(Error::fixed("ERR invalid replication offset of the source"))?;
     let counts = context.since(version::SECOND);
     let begins_full_sync = reached.phase == Phase::Loading && reached != source.reached;
     let (mut dropped, offset) = match counts && begins_full_sync {
@@ -240,7 +240,7 @@ fn step(
     context.keys_ms = 0;
     for command in args.iter_from(4) {
         let Some((spec, db, args)) = queued_command(command, &mut spans) else {
-            return Err(Error::fixed("ERR unreadable command of a source"));
+            return Err(Error::fixed("ERR malformed command from the source"));
         };
         if counts && spec.id == REFUSED {
             let writes = args.at(2).and_then(parse_int).unwrap_or(1);

@@ -403,10 +403,10 @@ impl Server for Calls<'_, '_> {
     fn log(&mut self, level: u8, text: &[u8]) {
         let text = String::from_utf8_lossy(text);
         match level {
-            0 => tracing::debug!("a script says: {text}"),
-            1 => tracing::debug!("a script says: {text}"),
-            2 => tracing::info!("a script says: {text}"),
-            _ => tracing::warn!("a script says: {text}"),
+            0 => tracing::debug!("script log: {text}"),
+            1 => tracing::debug!("script log: {text}"),
+            2 => tracing::info!("script log: {text}"),
+            _ => tracing::warn!("script log: {text}"),
         }
     }
 }

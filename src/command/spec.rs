@@ -286,6 +286,7 @@ pub struct Spec {
     /// The cluster's version from which on it exists, see `catalog`.
     pub version: u16,
     pub complexity: &'static str,
+    /// Scripts can read it through `COMMAND DOCS`, so a released text must not change: replay would differ.
     pub summary: &'static str,
     pub subcommands: &'static [Spec],
 }

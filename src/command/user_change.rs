@@ -100,7 +100,7 @@ pub(super) fn changed<'r>(
         applied.map_err(|mistake| refused(rule, mistake))?;
     }
     match user.rules().len() > USER_BYTES_MAX {
-        true => Err(Error::fixed("ERR the rules of one user take too much room")),
+        true => Err(Error::fixed("ERR the user's rules exceed the size limit")),
         false => Ok(user),
     }
 }
@@ -147,7 +147,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     let all = users(context.latest_catalog());
     let known = all.get(name);
     if known.is_none() && all.iter().len() >= USERS_MAX {
-        return Err(Error::fixed("ERR there is no room for more users"));
+        return Err(Error::fixed("ERR user limit reached"));
     }
     let known = known.map(|user| &**user);
     let user = changed(known, name, context.version, args.iter_from(3), &reading)?;
@@ -216,7 +216,7 @@ pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Ve
             (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) if users.iter().any(|user| user.name() == name) => {
                 let name = String::from_utf8_lossy(name);
-                wrong.push(format!("{place}: the user '{name}' stands there twice"));
+                wrong.push(format!("{place}: duplicate user '{name}'"));
             }
             (Some(b"user"), Some(name)) => match read_user(name, words.collect(), reading) {
                 Ok(user) => users.push(user),
@@ -228,7 +228,7 @@ pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Ve
         }
     }
     match wrong.is_empty() {
-        true if users.len() > USERS_MAX => Err("there are too many users".into()),
+        true if users.len() > USERS_MAX => Err("too many users".into()),
         true => Ok(users),
         false => Err(wrong.join(". ")),
     }

@@ -51,7 +51,7 @@ impl Asked {
             (None, lines) => Some(users_of_lines(lines, &reading(config))?),
             (Some(_), []) => Some(users_of_file(config)?),
             (Some(_), _) => {
-                return Err("name an aclfile, or users in user lines, but not both".into());
+                return Err("aclfile and user directives are mutually exclusive".into());
             }
         };
         let has_default = users.iter().flatten().any(|user| user.name() == DEFAULT);
@@ -133,13 +133,13 @@ pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<
         let line = words::split_bytes(line.as_bytes()).ok_or("unbalanced quotes in a user line")?;
         let mut words = line.iter().map(Vec::as_slice);
         let name = words.next().filter(|name| is_name(name));
-        let name = name.ok_or("a user line names no user")?;
+        let name = name.ok_or("a user directive needs a user name")?;
         let shown = String::from_utf8_lossy(name);
         if users.iter().any(|user| user.name() == name) {
-            return Err(format!("the user '{shown}' stands there twice"));
+            return Err(format!("duplicate user '{shown}'"));
         }
         let user = read_user(name, words.collect(), reading);
-        users.push(user.map_err(|why| format!("the user '{shown}': {why}"))?);
+        users.push(user.map_err(|why| format!("user '{shown}': {why}"))?);
     }
     Ok(users)
 }
@@ -199,7 +199,7 @@ mod tests {
         for (line, expected) in [
             (
                 "alice +nosuch",
-                "the user 'alice': Error in applying operation '+nosuch'",
+                "user 'alice': Error in applying operation '+nosuch'",
             ),
             ("alice >s3cret <s3", "operation '<(redacted)': The password"),
             ("alice (+get", "Unmatched parenthesis"),
@@ -208,7 +208,7 @@ mod tests {
             assert!(why.contains(expected) && !why.contains("s3"), "{why}");
         }
         let both = asked(&[("user", "alice on"), ("aclfile", "/nowhere")]);
-        assert!(both.unwrap_err().contains("not both"));
+        assert!(both.unwrap_err().contains("mutually exclusive"));
         assert!(
             asked(&[("aclfile", "/nowhere")])
                 .unwrap_err()

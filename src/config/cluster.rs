@@ -177,29 +177,31 @@ impl Config {
         let (heartbeat, election) = (self.cluster_heartbeat(), self.cluster_election());
         if !peers.is_empty() && !self.join().is_empty() {
             return Err(
-                "cluster-peers starts a cluster and join enters one: give one of them".into(),
+                "cluster-peers bootstraps a cluster and join joins an existing one: set only one of them".into(),
             );
         }
         let finds = !self.discover().is_empty();
         if finds && (!peers.is_empty() || !self.join().is_empty()) {
-            return Err("discover finds the nodes: leave out cluster-peers and join".into());
+            return Err("discover cannot be combined with cluster-peers or join".into());
         }
         if finds && expected == 0 {
-            return Err("discover needs expect: how many nodes begin the cluster".into());
+            return Err(
+                "discover requires expect: the number of nodes that bootstrap the cluster".into(),
+            );
         }
         if !finds && peers.is_empty() && expected > 0 {
-            return Err("expect counts the nodes of cluster-peers, and none is named".into());
+            return Err("expect requires cluster-peers or discover".into());
         }
         if !finds && expected > peers.len() {
             return Err(format!(
-                "expect waits for {expected} nodes and cluster-peers names {}",
+                "expect is {expected}, but cluster-peers lists {}",
                 peers.len()
             ));
         }
         if election < heartbeat * HEARTBEATS_PER_ELECTION_MIN {
             return Err(format!(
-                "cluster-election-ms {} is less than {HEARTBEATS_PER_ELECTION_MIN} times \
-                 cluster-heartbeat-ms {}: followers would stand for election beside a leader",
+                "cluster-election-ms {} is less than {HEARTBEATS_PER_ELECTION_MIN} times cluster-heartbeat-ms \
+                 {}: followers would start elections while the leader is healthy",
                 election.as_millis(),
                 heartbeat.as_millis()
             ));
@@ -223,7 +225,7 @@ impl Config {
         let others = [Some(self.port()), Some(self.tls_port()), self.peer_port()];
         if http != 0 && others.contains(&Some(http)) {
             return Err(format!(
-                "http-port {http} is another port of this node, too"
+                "http-port {http} conflicts with another port of this node"
             ));
         }
         if self.port() != 0 && self.port() == self.tls_port() {
@@ -239,7 +241,7 @@ impl Config {
         let clustered = finds || !peers.is_empty() || !self.join().is_empty();
         if clustered && self.peer_port().is_none() {
             return Err(format!(
-                "port {} leaves no peer port {PEER_PORT_OFFSET} above it: give a peer-port",
+                "port {} is too high for the default peer port (port + {PEER_PORT_OFFSET}): set peer-port",
                 self.client_port()
             ));
         }
@@ -260,7 +262,7 @@ pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
         }
         let address = text.parse::<NodeAddress>()?.to_string();
         if found.contains(&address) {
-            return Err(format!("{address} is named twice"));
+            return Err(format!("duplicate address {address}"));
         }
         found.push(address);
     }
@@ -330,31 +332,28 @@ mod tests {
         for (line, expected) in [
             (
                 "--join here",
-                "command line: 'join here': 'here' is no node address: write host:port or host:port@peerport",
+                "command line: 'join here': invalid node address 'here': expected host:port or host:port@peerport",
             ),
             (
                 "--cluster-peers a:1,a:1",
-                "command line: 'cluster-peers a:1,a:1': a:1 is named twice",
+                "command line: 'cluster-peers a:1,a:1': duplicate address a:1",
             ),
             (
                 "--announce-address a:1 b:1",
-                "command line: 'announce-address a:1 b:1': one address is enough",
+                "command line: 'announce-address a:1 b:1': only one address is allowed",
             ),
             (
                 "--cluster-peers a:1 --join b:1",
-                "cluster-peers starts a cluster and join enters one: give one of them",
+                "cluster-peers bootstraps a cluster and join joins an existing one: set only one of them",
             ),
-            (
-                "--expect 3",
-                "expect counts the nodes of cluster-peers, and none is named",
-            ),
+            ("--expect 3", "expect requires cluster-peers or discover"),
             (
                 "--cluster-peers a:1,b:1 --expect 3",
-                "expect waits for 3 nodes and cluster-peers names 2",
+                "expect is 3, but cluster-peers lists 2",
             ),
             (
                 "--cluster-election-ms 100",
-                "cluster-election-ms 100 is less than 3 times cluster-heartbeat-ms 50: followers would stand for election beside a leader",
+                "cluster-election-ms 100 is less than 3 times cluster-heartbeat-ms 50: followers would start elections while the leader is healthy",
             ),
             (
                 "--zone a,b",
@@ -366,7 +365,7 @@ mod tests {
             ),
             (
                 "--port 60000 --join a:1",
-                "port 60000 leaves no peer port 10000 above it: give a peer-port",
+                "port 60000 is too high for the default peer port (port + 10000): set peer-port",
             ),
         ] {
             assert_eq!(started(line).unwrap_err(), expected, "{line}");

@@ -63,7 +63,7 @@ impl Reader {
             many => {
                 let count = many.len();
                 let lines = many[..count.min(REFUSALS_SHOWN_MAX)].join("\n  ");
-                let text = format!("{count} settings are refused:\n  {lines}");
+                let text = format!("{count} configuration errors:\n  {lines}");
                 Err(Fatal::Setup(text))
             }
         }
@@ -98,7 +98,7 @@ impl Reader {
         let Some(words) = words::split_bytes(line) else {
             // Not the line itself: it may hold a secret.
             let line = words::to_text(line);
-            let why = format!("unbalanced quotes behind '{}'", readable(&line));
+            let why = format!("unbalanced quotes after '{}'", readable(&line));
             return self.refuse(place, &why);
         };
         let Some((name, values)) = words.split_first() else {
@@ -115,7 +115,7 @@ impl Reader {
                 let password = Value::Bytes(password.clone());
                 self.config.set_value(Name::Requirepass, password);
             }
-            _ if str::from_utf8(line).is_err() => self.refuse(place, "the line is not in UTF-8"),
+            _ if str::from_utf8(line).is_err() => self.refuse(place, "the line is not valid UTF-8"),
             _ => {
                 if is_binary {
                     let notice = format!("{name} is not UTF-8: its escapes are read as Latin-1");
@@ -173,7 +173,7 @@ impl Reader {
         if name.eq_ignore_ascii_case("rename-command") {
             let renamed = match values {
                 [old, new] => (self.rename)(old, new),
-                _ => Err("a command's name and its new one are needed".into()),
+                _ => Err("expected a command name and its new name".into()),
             };
             return self.check(renamed, name, values, place);
         }
@@ -216,7 +216,7 @@ impl Reader {
             Some(path) => self.config.note(format!(
                 "loadmodule {path} has no effect: the module's commands are not supported"
             )),
-            None => self.refuse(place, "'loadmodule': modules of Redis cannot be loaded"),
+            None => self.refuse(place, "'loadmodule': Redis modules are not supported"),
         }
     }
 
@@ -265,7 +265,7 @@ impl Reader {
             }
             [_] => {
                 self.is_circular = true;
-                let why = format!("more than {INCLUDES_DEEP_MAX} files include each other");
+                let why = format!("includes are nested more than {INCLUDES_DEEP_MAX} deep");
                 self.refuse(place, &why);
             }
             _ => self.refuse(place, "include takes one path"),
@@ -318,7 +318,7 @@ fn advice(name: &str) -> String {
         .min()
         .filter(|(distance, _)| *distance <= lower.len().div_ceil(2))
         .map_or_else(
-            || "; --help lists all".to_string(),
+            || "; see --help".to_string(),
             |(_, near)| format!("; did you mean '{near}'?"),
         )
 }
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(distance("kitten", "sitting"), 3);
         assert_eq!(advice("durabilty"), "; did you mean 'durability'?");
         assert_eq!(advice("prot"), "; did you mean 'port'?");
-        assert_eq!(advice("zzzzzzzz"), "; --help lists all");
+        assert_eq!(advice("zzzzzzzz"), "; see --help");
     }
 
     #[test]
@@ -377,14 +377,14 @@ mod tests {
             ),
             ("port", "f:1: 'port': wrong number of arguments"),
             ("port 1 2", "f:1: 'port 1 2': wrong number of arguments"),
-            ("dir \"x", "f:1: unbalanced quotes behind 'dir'"),
+            ("dir \"x", "f:1: unbalanced quotes after 'dir'"),
             (
                 "loadmodule /x.so",
-                "f:1: 'loadmodule': modules of Redis cannot be loaded",
+                "f:1: 'loadmodule': Redis modules are not supported",
             ),
             (
                 "port x\n# fine\nhz 5\nmaxmemory 1x",
-                "2 settings are refused:\n  \
+                "2 configuration errors:\n  \
                  f:1: 'port x': argument couldn't be parsed into an integer\n  \
                  f:4: 'maxmemory 1x': argument must be a memory value",
             ),
@@ -446,7 +446,10 @@ mod tests {
         let again = format!("include {}\n", words::quote(main.to_str().unwrap()));
         fs::write(&main, again.repeat(9)).unwrap();
         let error = read(&main).unwrap_err().to_string();
-        assert!(error.ends_with("include each other"), "{error}");
+        assert!(
+            error.ends_with("includes are nested more than 16 deep"),
+            "{error}"
+        );
         fs::remove_dir_all(&folder).unwrap();
     }
 }

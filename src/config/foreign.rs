@@ -12,27 +12,26 @@ use Kind::{Flag, List, Text, Word};
 const NUMBER: Kind = int(i64::MIN, i64::MAX);
 const BYTES: Kind = memory(0, i64::MAX);
 
-const CLIENT_TLS: Effect =
-    Ignored("clients take the cipher that they like best of those that are safe");
-const TLS_SESSIONS: Effect = Ignored("sessions are kept by the clients, for hours");
-const TLS_OUTGOING: Effect = Ignored("other nodes are shown tls-cert-file");
+const CLIENT_TLS: Effect = Ignored("the client's preference among the supported ciphers is used");
+const TLS_SESSIONS: Effect = Ignored("sessions resume by tickets, which clients keep for hours");
+const TLS_OUTGOING: Effect = Ignored("outgoing connections to peers present tls-cert-file");
 const REPLICAS: Effect = Ignored("replicas are members of the Raft group");
-const AS_REDIS: Effect = Ignored("for replicas of Redis it is as Redis has it by default");
+const AS_REDIS: Effect = Ignored("Redis replicas are served with Redis' default");
 const ANNOUNCED: Effect = Ignored("see announce-address");
 const ACKNOWLEDGED: Effect =
-    Ignored("a quorum has every acknowledged write; every voter with durability all");
+    Ignored("every acknowledged write is on a quorum, or on all voters with durability all");
 const CLUSTER: Effect =
     Ignored("the cluster is a Raft group; see cluster-peers, join and announce-address");
 const AOF: Effect = Ignored("there is no AOF; see log-backend and checkpoint-log-size");
 const RDB: Effect = Ignored("there is no RDB file");
-const STOPS: Effect = Fixed("a log that cannot be written always stops writes");
-const FREEING: Effect = Ignored("freeing has one way");
-const MEMORY: Effect = Ignored("memory is managed otherwise");
-const FORMS: Effect = Ignored("values have no such form here");
+const STOPS: Effect = Fixed("a log write failure always stops writes");
+const FREEING: Effect = Ignored("lazy freeing is not configurable");
+const MEMORY: Effect = Ignored("memory management differs from Redis'");
+const FORMS: Effect = Ignored("this encoding does not exist here");
 const CPUS: Effect = Ignored("see core-list");
-const SOCKETS: Effect = Ignored("the system chooses where connections to other nodes come from");
+const SOCKETS: Effect = Ignored("the kernel chooses the source address of connections to peers");
 const SYSLOG: Effect = Ignored("messages go to logfile or standard error");
-const STOP: Effect = Ignored("a stop always keeps what was acknowledged");
+const STOP: Effect = Ignored("shutdown always persists acknowledged writes");
 const CERTIFICATE_USERS: Effect = Only(
     "a client certificate does not select a user here, so its client would get the default user's \
      permissions; use AUTH",
@@ -46,9 +45,9 @@ const EVENT_LOOP: Effect = Ignored("each core schedules its own I/O");
 const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");
 const LOG_FORMAT: Effect = Ignored("the log has one format");
 const USER_DATA: Effect =
-    Ignored("the log names keys that REPLICAOF skips, and has what scripts log");
+    Ignored("the log always includes keys that REPLICAOF skips and the output of redis.log");
 const COMMAND_LOG: Effect = Ignored("only slow commands are logged; see SLOWLOG");
-const OTHER: Effect = Ignored("it concerns what this server does not do");
+const OTHER: Effect = Ignored("the feature does not exist here");
 
 const fn foreign(
     name: &'static str,

@@ -12,18 +12,17 @@ pub(super) fn version() -> String {
 /// The answer to `--help`: how it is called, then every directive with range and default.
 pub(super) fn text() -> String {
     let mut out = format!(
-        "quorate {VERSION}: a Redis-protocol server in which an acknowledged write is on a \
-         quorum's disks\n\n\
+        "quorate {VERSION}: a Redis-protocol server in which an acknowledged write is on a quorum's disks\n\n\
          usage: quorate [/path/to/quorate.conf] [-] [--directive value ..] ..\n\
          \x20 -               read configuration from standard input\n\
-         \x20 -h, --help      print this\n\
+         \x20 -h, --help      print this help\n\
          \x20 -v, --version   print the version\n\
          \x20 --cluster-recover\n\
-         \x20                 where a majority of the nodes is lost for good: show what this one has;\n\
-         \x20                 with --yes behind it, begin a new cluster from that\n\n\
-         The file has one `directive value ..` a line, as redis.conf. * marks what CONFIG SET \
-         changes while running.\n\
-         Secrets belong into the file or standard input: `ps` shows everybody a command line.\n"
+         \x20                 after permanent loss of quorum: show this node's state;\n\
+         \x20                 followed by --yes, force a new cluster from it\n\n\
+         The file has one `directive value ..` per line, like redis.conf. * marks directives that CONFIG SET \
+         can change at runtime.\n\
+         Put secrets in the file or on standard input: `ps` shows the command line to all users.\n"
     );
     for directive in DIRECTIVES {
         if let Some((heading, _)) = SECTIONS
@@ -34,7 +33,7 @@ pub(super) fn text() -> String {
         }
         out.push_str(&entry(directive));
     }
-    out.push_str("\nRedis' other directives are taken from its files and have no effect.\n");
+    out.push_str("\nOther Redis directives are accepted and have no effect.\n");
     out
 }
 
@@ -47,7 +46,7 @@ fn entry(directive: &Directive) -> String {
     } = directive;
     match directive.effect {
         Effect::Only(why) | Effect::Fixed(why) => {
-            format!("  --{name} {default}\n        {help} Only this: {why}.\n")
+            format!("  --{name} {default}\n        {help} Fixed: {why}.\n")
         }
         Effect::Ignored(why) => format!("  --{name}\n        {help} No effect: {why}.\n"),
         Effect::Live | Effect::Start | Effect::Cluster | Effect::Users => {

@@ -73,7 +73,7 @@ impl Logging {
                     .try_init()
             }
         };
-        installed.map_err(|error| Fatal::Setup(format!("installing the log: {error}")))?;
+        installed.map_err(|error| Fatal::Setup(format!("initializing logging: {error}")))?;
         Ok(Logging {
             filter: handle,
             overridden: variable.is_some(),

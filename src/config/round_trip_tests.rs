@@ -79,7 +79,7 @@ fn hex_escapes_are_bytes() {
     assert_eq!((config.cluster_secret(), config.notices().len()), ("ü", 1));
     assert_eq!(
         read(b"dir \xfc").unwrap_err(),
-        "f:1: the line is not in UTF-8"
+        "f:1: the line is not valid UTF-8"
     );
 }
 
@@ -143,9 +143,12 @@ fn what_is_unsupported_and_harmless_gets_a_notice() {
 #[test]
 fn what_may_restrict_access_and_is_not_enforced_is_refused() {
     for (line, why) in [
-        ("tls-auth-clients-user CN", "only 'off' is possible"),
-        ("tls-auth-clients-user URI", "only 'off' is possible"),
-        ("loadmodule /usr/lib/libvalkey_ldap.so", "cannot be loaded"),
+        ("tls-auth-clients-user CN", "only 'off' is supported"),
+        ("tls-auth-clients-user URI", "only 'off' is supported"),
+        (
+            "loadmodule /usr/lib/libvalkey_ldap.so",
+            "modules are not supported",
+        ),
         ("ts-port 6380", "did you mean 'tls-port'"),
     ] {
         let error = read(line.as_bytes()).unwrap_err();

@@ -91,7 +91,7 @@ impl Config {
         let value = directive.read(words, current)?;
         match directive.effect {
             Effect::Only(why) if value != *current => {
-                return Err(format!("only '{}' is possible: {why}", current.show()));
+                return Err(format!("only '{}' is supported: {why}", current.show()));
             }
             Effect::Fixed(why) if value != *current => {
                 let notice = format!("{} stays '{}': {why}", directive.name, current.show());
@@ -266,7 +266,7 @@ impl Config {
             // All or none: these two are not changed in one step.
             return Err(SetError::Refused {
                 name: name.clone(),
-                why: "requirepass has to be set in a call of its own".into(),
+                why: "requirepass must be set in a separate CONFIG SET".into(),
             });
         }
         let changed = DIRECTIVES

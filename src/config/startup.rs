@@ -150,8 +150,8 @@ impl CommandLine {
                 }
                 value if line.options.is_empty() => {
                     return Err(Fatal::Setup(format!(
-                        "command line: '{value}' stands before any --option; the configuration \
-                         file comes first"
+                        "command line: unexpected '{value}' before the first --option; the configuration file \
+                         must come first"
                     )));
                 }
                 value => {
@@ -168,7 +168,7 @@ impl CommandLine {
     fn option(&mut self, text: &str) -> Result<bool, Fatal> {
         let words = words::split(text).filter(|words| !words.is_empty());
         let Some(words) = words else {
-            let why = format!("command line: '--{text}' names no directive");
+            let why = format!("command line: '--{text}' is not a directive");
             return Err(Fatal::Setup(why));
         };
         self.options.push((words[0].clone(), words[1..].to_vec()));
@@ -184,7 +184,7 @@ impl CommandLine {
 
 /// For who has no clients to hide commands from.
 fn keep_names(_: &str, _: &str) -> Result<(), String> {
-    Err("only the server renames commands".into())
+    Err("rename-command is supported only by the server binary".into())
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, Fatal> {
@@ -319,10 +319,7 @@ mod tests {
                 "settings: unknown directive 'prot'; did you mean 'port'?",
             ),
             (("bind", "'a"), "settings: 'bind': unbalanced quotes"),
-            (
-                ("expect", "3"),
-                "expect counts the nodes of cluster-peers, and none is named",
-            ),
+            (("expect", "3"), "expect requires cluster-peers or discover"),
         ] {
             assert_eq!(read(&[pairs]).unwrap_err(), expected);
         }
@@ -336,10 +333,10 @@ mod tests {
                 "command line: unknown directive 'prot'; did you mean 'port'?",
             ),
             ("--port", "command line: 'port': wrong number of arguments"),
-            ("--", "command line: '--' names no directive"),
+            ("--", "command line: '--' is not a directive"),
             (
                 "-x",
-                "command line: '-x' stands before any --option; the configuration file comes first",
+                "command line: unexpected '-x' before the first --option; the configuration file must come first",
             ),
             (
                 "/no/such/file.conf",

@@ -101,7 +101,7 @@ impl Directive {
                 let addresses = read_addresses(words)?;
                 match addresses.len() <= count_max {
                     true => Ok(Value::List(addresses)),
-                    false if count_max == 1 => Err("one address is enough".into()),
+                    false if count_max == 1 => Err("only one address is allowed".into()),
                     false => Err(format!("more than {count_max} addresses")),
                 }
             }

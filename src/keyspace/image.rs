@@ -89,7 +89,7 @@ impl Keyspace {
                     let mut reader = ImageReader::new(image.value);
                     let value = Value::read_image(&mut reader)?;
                     if !reader.rest().is_empty() {
-                        return Err(ImageError("bytes behind a value"));
+                        return Err(ImageError("trailing bytes after a value"));
                     }
                     let marks = Marks {
                         version: image.version,
@@ -114,7 +114,7 @@ impl Keyspace {
                 }
                 Record::Catalog(image) => catalog = Some(image),
                 Record::Removed { .. } | Record::Kept(_) => {
-                    return Err(ImageError("only a part of an image"));
+                    return Err(ImageError("truncated image"));
                 }
             }
         }

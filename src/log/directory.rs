@@ -46,7 +46,7 @@ impl DirectoryLock {
                 id => format!("process {id}"),
             };
             return Err(Fatal::Setup(format!(
-                "{holder} is using the directory {}: stop it, or give this node a directory of its own",
+                "{holder} is using the directory {}: stop it, or give this node its own directory",
                 directory.display()
             )));
         }

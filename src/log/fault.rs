@@ -35,7 +35,7 @@ pub(crate) struct Poison {
 impl Poison {
     pub(crate) fn new(doing: &str, error: &io::Error) -> Self {
         let text = format!("{doing} failed: {error}");
-        tracing::error!("the log acknowledges nothing from here on: {text}");
+        tracing::error!("log failure, no further writes are acknowledged: {text}");
         Poison {
             kind: error.kind(),
             text,

@@ -74,7 +74,7 @@ impl Meta {
         if count < noted {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{}: of {noted} writes only {count} are there",
+                    "{}: only {count} of {noted} writes are present",
                     directory.display()
                 ),
             });
@@ -145,7 +145,7 @@ impl Drop for Meta {
 }
 
 fn gone() -> io::Error {
-    io::Error::other("the thread of the meta store is gone")
+    io::Error::other("the meta store thread has exited")
 }
 
 /// The map holds no half-made change that a panic could leave behind.
@@ -210,14 +210,14 @@ fn work(
             books.count += requests.len() as u64;
             batch.insert(keyspace, COUNT, books.count.to_le_bytes());
             poison = batch.commit().err().map(|error| {
-                tracing::error!("the meta store cannot be written: {error}");
+                tracing::error!("cannot write the meta store: {error}");
                 error.to_string()
             });
             if poison.is_none()
                 && let Err(error) = books.write_counter.note(books.count)
             {
                 // What it guards is on disk all the same.
-                tracing::warn!("the count of the meta store cannot be written: {error}");
+                tracing::warn!("cannot write the meta store's write counter: {error}");
             }
             // Tried again before the next write.
             let _ = reserve.refill();
@@ -306,7 +306,7 @@ mod tests {
                     ),
                     Err(refused) => {
                         let refused = refused.to_string();
-                        counted += usize::from(refused.contains("of 2 writes only 1 are there"));
+                        counted += usize::from(refused.contains("only 1 of 2 writes are present"));
                     }
                 }
                 // fjall cuts what it takes for a torn end.

@@ -242,7 +242,7 @@ pub fn open(
             offset = cut.offset,
             bytes = cut.bytes,
             machine_crash = cut.machine_crash,
-            "the end of the log was cut: a write that was never finished, or never asked to be on disk"
+            "truncated the log's tail: a torn write, or one that was never fsynced"
         );
     }
     Ok((log, recovery))
@@ -259,8 +259,7 @@ fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal>
         return Ok(());
     }
     Err(Fatal::Setup(format!(
-        "{} holds a log that was written with log-backend {name}: start with that setting, or \
-         give another directory",
+        "{} contains a log written with log-backend {name}: start with that setting, or use another directory",
         directory.display()
     )))
 }

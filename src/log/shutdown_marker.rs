@@ -66,7 +66,7 @@ impl ShutdownMarker {
                     lost: last.lost,
                 },
                 None => {
-                    tracing::warn!(file = %path.display(), "unreadable mark: taken as an unclean stop");
+                    tracing::warn!(file = %path.display(), "unreadable shutdown marker: assuming an unclean shutdown");
                     Found::WORST
                 }
             },

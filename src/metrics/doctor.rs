@@ -13,9 +13,9 @@ pub fn doctor(stages: &Stages) -> String {
         .filter(|(_, histogram)| histogram.count() > 0)
         .max_by_key(|(_, histogram)| histogram.mean_ns())
     else {
-        return "No write was measured since the start or the last LATENCY RESET.\n".into();
+        return "No writes measured since startup or the last LATENCY RESET.\n".into();
     };
-    let mut text = String::from("Where the time of a write goes (microseconds):\n\n");
+    let mut text = String::from("Write latency by stage (microseconds):\n\n");
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
@@ -38,7 +38,7 @@ pub fn doctor(stages: &Stages) -> String {
     }
     let _ = writeln!(
         text,
-        "\nMost of it is {}: {}",
+        "\nThe slowest stage is {}: {}",
         largest.name(),
         advice(largest)
     );
@@ -48,25 +48,23 @@ pub fn doctor(stages: &Stages) -> String {
 fn advice(stage: Stage) -> &'static str {
     match stage {
         Stage::Queue => {
-            "writes wait for the entries before them. Under load that is what makes batches; \
-             when it is not, the core is busy or the disk is slow."
+            "writes queue while earlier entries commit. Under load this is normal batching; otherwise the core \
+             is busy or the disk is slow."
         }
         Stage::Append => {
-            "handing entries to the log takes long. The core of the Raft tasks is busy: give it \
-             one of its own (raft-core dedicated)."
+            "appending to the log is slow because the Raft core is busy. Give Raft its own core (raft-core \
+             dedicated)."
         }
         Stage::Sync => {
-            "the disk. A write waits for its sync at durability high and all; a drive with \
-             power-loss protection is faster, durability medium or low does not wait."
+            "the disk. Writes wait for fsync at durability high and all; a drive with power-loss protection is \
+             faster, and durability medium or low does not wait."
         }
         Stage::Commit => "the network, or the disks of the other voters.",
         Stage::Apply => {
-            "executing the commands. See INFO commandstats for the ones that take long, and add \
-             cores."
+            "command execution. See INFO commandstats for slow commands, and add cores."
         }
         Stage::Reply => {
-            "bringing replies to the cores of their clients and to the sockets. Those cores are \
-             busy."
+            "delivering replies to the clients' cores and sockets. Those cores are busy."
         }
     }
 }
@@ -82,7 +80,10 @@ mod tests {
         stages.record(Stage::Queue, 1_000);
         stages.record(Stage::Sync, 99_000);
         let text = doctor(&stages);
-        assert!(text.contains("Most of it is sync: the disk."), "{text}");
+        assert!(
+            text.contains("The slowest stage is sync: the disk."),
+            "{text}"
+        );
         assert!(text.contains("99.0%"), "{text}");
         assert_eq!(text.lines().filter(|line| line.ends_with('%')).count(), 6);
     }

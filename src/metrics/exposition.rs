@@ -26,61 +26,61 @@ type Plain = (
 
 #[rustfmt::skip]
 const PLAIN: &[Plain] = &[
-    ("up", GAUGE, "Whether the node answers.", |_| 1.0),
-    ("uptime_in_seconds", GAUGE, "Seconds since the start.", uptime_s),
-    ("start_time_seconds", GAUGE, "Unix time of the start.", |one| (one.server.started_ms / 1000) as f64),
-    ("connected_clients", GAUGE, "Clients.", |one| one.clients.connected as f64),
-    ("blocked_clients", GAUGE, "Clients that wait for a key, for other nodes, or for the end of a pause.", |one| one.clients.blocked as f64),
-    ("max_clients", GAUGE, "Clients at which further ones are refused.", |one| one.clients.clients_max as f64),
-    ("connected_slaves", GAUGE, "Other members that this leader reaches.", |one| number(&one.replication, "connected_slaves")),
-    ("memory_used_bytes", GAUGE, "Bytes that are allocated.", |one| one.memory.used_bytes.max(one.memory.dataset_bytes) as f64),
-    ("memory_used_rss_bytes", GAUGE, "Bytes that the process has of the machine's memory.", |one| one.memory.rss_bytes as f64),
-    ("memory_used_peak_bytes", GAUGE, "The most that was allocated.", |one| one.memory.used_bytes_peak as f64),
+    ("up", GAUGE, "Whether the node is up.", |_| 1.0),
+    ("uptime_in_seconds", GAUGE, "Uptime in seconds.", uptime_s),
+    ("start_time_seconds", GAUGE, "Start time as a Unix timestamp.", |one| (one.server.started_ms / 1000) as f64),
+    ("connected_clients", GAUGE, "Connected clients.", |one| one.clients.connected as f64),
+    ("blocked_clients", GAUGE, "Clients blocked on a key, on replication or by CLIENT PAUSE.", |one| one.clients.blocked as f64),
+    ("max_clients", GAUGE, "The maxclients limit.", |one| one.clients.clients_max as f64),
+    ("connected_slaves", GAUGE, "Other members connected to this leader.", |one| number(&one.replication, "connected_slaves")),
+    ("memory_used_bytes", GAUGE, "Allocated memory in bytes.", |one| one.memory.used_bytes.max(one.memory.dataset_bytes) as f64),
+    ("memory_used_rss_bytes", GAUGE, "Resident set size in bytes.", |one| one.memory.rss_bytes as f64),
+    ("memory_used_peak_bytes", GAUGE, "Peak allocated memory in bytes.", |one| one.memory.used_bytes_peak as f64),
     ("memory_used_dataset_bytes", GAUGE, "Bytes of keys and values.", |one| one.memory.dataset_bytes as f64),
     ("memory_max_bytes", GAUGE, "maxmemory; 0: no limit.", |one| one.memory.limit_bytes as f64),
-    ("memory_fragmentation_ratio", GAUGE, "The process' memory, as a multiple of what is allocated.", fragmentation),
-    ("mem_fragmentation_ratio", GAUGE, "The same by its other name.", fragmentation),
+    ("memory_fragmentation_ratio", GAUGE, "Ratio of resident set size to allocated memory.", fragmentation),
+    ("mem_fragmentation_ratio", GAUGE, "Alias of redis_memory_fragmentation_ratio.", fragmentation),
     ("total_system_memory_bytes", GAUGE, "Memory of the machine or container.", |one| one.memory.system_bytes as f64),
-    ("connections_received_total", COUNTER, "Connections.", |one| one.counters.connections_received as f64),
-    ("rejected_connections_total", COUNTER, "Connections that were refused.", |one| one.counters.connections_rejected as f64),
-    ("commands_processed_total", COUNTER, "Commands.", |one| one.counters.commands_processed as f64),
+    ("connections_received_total", COUNTER, "Accepted connections.", |one| one.counters.connections_received as f64),
+    ("rejected_connections_total", COUNTER, "Rejected connections.", |one| one.counters.connections_rejected as f64),
+    ("commands_processed_total", COUNTER, "Processed commands.", |one| one.counters.commands_processed as f64),
     ("net_input_bytes_total", COUNTER, "Bytes received from clients.", |one| one.counters.input_bytes as f64),
     ("net_output_bytes_total", COUNTER, "Bytes sent to clients.", |one| one.counters.output_bytes as f64),
-    ("keyspace_hits_total", COUNTER, "Keys that reads found.", |one| one.counters.keyspace_hits as f64),
-    ("keyspace_misses_total", COUNTER, "Keys that reads did not find.", |one| one.counters.keyspace_misses as f64),
-    ("expired_keys_total", COUNTER, "Keys that expired.", |one| one.counters.keys_expired as f64),
-    ("evicted_keys_total", COUNTER, "Keys that made room.", |one| one.counters.keys_evicted as f64),
-    ("acl_access_denied_auth_total", COUNTER, "Wrong passwords.", |one| one.counters.refused_logins as f64),
-    ("cpu_sys_seconds_total", COUNTER, "Processor time in the kernel.", |one| one.cpu.system),
-    ("cpu_user_seconds_total", COUNTER, "Processor time in the process.", |one| one.cpu.user),
-    ("pubsub_channels", GAUGE, "Channels that are listened to.", |one| one.stats.listened[0] as f64),
-    ("pubsub_patterns", GAUGE, "Patterns that are listened to.", |one| one.stats.listened[1] as f64),
-    ("pubsub_dropped_messages_total", COUNTER, "Pub/sub messages that were dropped.", |one| one.counters.messages_dropped as f64),
+    ("keyspace_hits_total", COUNTER, "Successful key lookups.", |one| one.counters.keyspace_hits as f64),
+    ("keyspace_misses_total", COUNTER, "Failed key lookups.", |one| one.counters.keyspace_misses as f64),
+    ("expired_keys_total", COUNTER, "Expired keys.", |one| one.counters.keys_expired as f64),
+    ("evicted_keys_total", COUNTER, "Keys evicted because of maxmemory.", |one| one.counters.keys_evicted as f64),
+    ("acl_access_denied_auth_total", COUNTER, "Authentication failures.", |one| one.counters.refused_logins as f64),
+    ("cpu_sys_seconds_total", COUNTER, "System CPU time in seconds.", |one| one.cpu.system),
+    ("cpu_user_seconds_total", COUNTER, "User CPU time in seconds.", |one| one.cpu.user),
+    ("pubsub_channels", GAUGE, "Channels with subscribers.", |one| one.stats.listened[0] as f64),
+    ("pubsub_patterns", GAUGE, "Patterns with subscribers.", |one| one.stats.listened[1] as f64),
+    ("pubsub_dropped_messages_total", COUNTER, "Dropped pub/sub messages.", |one| one.counters.messages_dropped as f64),
     ("pubsub_gap_disconnections_total", COUNTER, "Subscribers disconnected because they missed a message.", |one| one.counters.subscribers_disconnected as f64),
     ("rdb_last_save_timestamp_seconds", GAUGE, "Unix time of the last checkpoint.", |one| (one.persistence.checkpoint_last_ms / 1000) as f64),
-    ("rdb_last_bgsave_status", GAUGE, "Whether the last checkpoint was written.", |one| flag(!one.persistence.checkpoint_last_failed)),
-    ("aof_last_write_status", GAUGE, "Whether the log can be written.", |one| flag(one.persistence.log_failure.is_none())),
+    ("rdb_last_bgsave_status", GAUGE, "Whether the last checkpoint succeeded.", |one| flag(!one.persistence.checkpoint_last_failed)),
+    ("aof_last_write_status", GAUGE, "Whether the log is writable.", |one| flag(one.persistence.log_failure.is_none())),
     ("aof_current_size_bytes", GAUGE, "Bytes of the log on disk.", |one| one.persistence.log_bytes as f64),
-    ("cluster_enabled", GAUGE, "Whether clients have to know what a cluster is.", |one| flag(one.server.redirects)),
-    ("cluster_state", GAUGE, "Whether writes can be acknowledged.", |one| flag(one.has_quorum)),
-    ("cluster_slots_assigned", GAUGE, "Slots: the leader has all.", |_| f64::from(SLOTS)),
+    ("cluster_enabled", GAUGE, "Whether followers redirect clients with MOVED.", |one| flag(one.server.redirects)),
+    ("cluster_state", GAUGE, "Whether the cluster has a quorum and accepts writes.", |one| flag(one.has_quorum)),
+    ("cluster_slots_assigned", GAUGE, "Assigned slots; the leader owns all.", |_| f64::from(SLOTS)),
     ("cluster_slots_ok", GAUGE, "Slots that are served.", |one| flag(one.has_quorum) * f64::from(SLOTS)),
     ("cluster_slots_fail", GAUGE, "Slots that are not served.", |one| flag(!one.has_quorum) * f64::from(SLOTS)),
-    ("cluster_slots_pfail", GAUGE, "Slots that may not be served: none, a majority knows.", |_| 0.0),
+    ("cluster_slots_pfail", GAUGE, "Slots in PFAIL state; always 0.", |_| 0.0),
 ];
 
 /// The same behind `quorate_raft_`, as etcd's behind `etcd_server_`.
 #[rustfmt::skip]
 const RAFT: &[Plain] = &[
-    ("has_leader", GAUGE, "Whether a leader is known and heard.", |one| flag(!text(&one.raft, "raft_leader_address").is_empty())),
-    ("is_leader", GAUGE, "Whether this node leads.", |one| flag(text(&one.raft, "raft_role") == "leader")),
-    ("leader_changes_seen_total", COUNTER, "How often another member came to lead.", |one| number(&one.raft, "raft_leader_changes")),
-    ("proposals_committed_total", COUNTER, "Entries of the log that are committed.", |one| number(&one.raft, "raft_committed_index")),
-    ("proposals_applied_total", COUNTER, "Entries of the log that were carried out here.", |one| number(&one.raft, "raft_applied_index")),
-    ("proposals_pending", GAUGE, "Entries that are not committed yet.", |one| (number(&one.raft, "raft_last_index") - number(&one.raft, "raft_committed_index")).max(0.0)),
-    ("proposals_failed_total", COUNTER, "Entries that were refused, or whose fate is not known.", |one| number(&one.raft, "raft_proposals_failed")),
-    ("term", GAUGE, "The present term.", |one| number(&one.raft, "raft_term")),
-    ("digest_alarm", GAUGE, "Whether members were found to differ.", |one| number(&one.raft, "raft_digest_alarm")),
+    ("has_leader", GAUGE, "Whether a leader is known and reachable.", |one| flag(!text(&one.raft, "raft_leader_address").is_empty())),
+    ("is_leader", GAUGE, "Whether this node is the leader.", |one| flag(text(&one.raft, "raft_role") == "leader")),
+    ("leader_changes_seen_total", COUNTER, "Leader changes seen by this node.", |one| number(&one.raft, "raft_leader_changes")),
+    ("proposals_committed_total", COUNTER, "Committed log entries.", |one| number(&one.raft, "raft_committed_index")),
+    ("proposals_applied_total", COUNTER, "Log entries applied on this node.", |one| number(&one.raft, "raft_applied_index")),
+    ("proposals_pending", GAUGE, "Log entries not yet committed.", |one| (number(&one.raft, "raft_last_index") - number(&one.raft, "raft_committed_index")).max(0.0)),
+    ("proposals_failed_total", COUNTER, "Proposals that were rejected or whose outcome is unknown.", |one| number(&one.raft, "raft_proposals_failed")),
+    ("term", GAUGE, "Current Raft term.", |one| number(&one.raft, "raft_term")),
+    ("digest_alarm", GAUGE, "Whether replica divergence was detected.", |one| number(&one.raft, "raft_digest_alarm")),
     ("snapshots_sent_total", COUNTER, "Checkpoints sent to other members.", |one| number(&one.raft, "raft_snapshots_sent")),
 ];
 
@@ -130,7 +130,11 @@ pub fn exposition(snapshot: &Snapshot) -> String {
 
 fn instance(page: &mut Page, snapshot: &Snapshot) {
     let (server, replication) = (&snapshot.server, &snapshot.replication);
-    page.family("redis_instance_info", GAUGE, "What this node is.");
+    page.family(
+        "redis_instance_info",
+        GAUGE,
+        "Role, version and other properties of this node.",
+    );
     let labels = [
         ("role", text(replication, "role")),
         ("redis_version", crate::compat::REDIS_VERSION),
@@ -154,7 +158,7 @@ fn instance(page: &mut Page, snapshot: &Snapshot) {
         page.family(
             silence,
             GAUGE,
-            "Seconds since the leader, or the leader's source, was heard.",
+            "Seconds since the last contact with the leader, or with the leader's source.",
         );
         page.value(
             silence,
@@ -198,7 +202,7 @@ fn source(page: &mut Page, replication: &Fields) {
     let is_followed = !["", "left"].contains(&text(replication, "quorate_source_phase"));
     gauge(
         "configured",
-        "Whether the cluster follows a source (REPLICAOF).",
+        "Whether the cluster replicates from a source (REPLICAOF).",
         flag(is_followed),
     );
     if is_followed {
@@ -234,9 +238,9 @@ fn backups(page: &mut Page, snapshot: &Snapshot) {
     #[rustfmt::skip]
     let gauges = [
         ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir; 0: none.", backup.last_ms / 1000),
-        ("last_age_seconds", "Seconds since that time.", age_ms / 1000),
-        ("last_size_bytes", "Bytes of that backup.", backup.last_bytes),
-        ("last_status", "0 while this node fails to make or to list backups, else 1.", backup.trouble.is_none().into()),
+        ("last_age_seconds", "Age of the newest backup in seconds.", age_ms / 1000),
+        ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
+        ("last_status", "0 while this node fails to write or list backups, else 1.", backup.trouble.is_none().into()),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
     for (name, help, value) in gauges {
@@ -249,20 +253,22 @@ fn backups(page: &mut Page, snapshot: &Snapshot) {
 fn by_command(page: &mut Page, snapshot: &Snapshot) {
     type Count = fn(&crate::metrics::CommandStats) -> f64;
     let counts: [(&str, &str, Count); 4] = [
-        ("redis_commands_total", "Calls.", |one| one.calls as f64),
+        ("redis_commands_total", "Calls per command.", |one| {
+            one.calls as f64
+        }),
         (
             "redis_commands_duration_seconds_total",
-            "Time that calls took.",
+            "Total execution time per command in seconds.",
             |one| one.ns as f64 / 1e9,
         ),
         (
             "redis_commands_rejected_calls_total",
-            "Calls that were not carried out.",
+            "Calls rejected before execution.",
             |one| one.rejected as f64,
         ),
         (
             "redis_commands_failed_calls_total",
-            "Calls that ended with an error.",
+            "Calls that failed during execution.",
             |one| one.failed as f64,
         ),
     ];
@@ -275,7 +281,7 @@ fn by_command(page: &mut Page, snapshot: &Snapshot) {
     page.family(
         "redis_errors_total",
         COUNTER,
-        "Errors that were answered, by their first word.",
+        "Error replies by error code.",
     );
     for (code, count) in snapshot.errors.iter() {
         page.value("redis_errors_total", &[("err", code)], count);
@@ -285,8 +291,8 @@ fn by_command(page: &mut Page, snapshot: &Snapshot) {
 fn by_database(page: &mut Page, snapshot: &Snapshot) {
     type Count = fn(&crate::metrics::KeyspaceInfo) -> u64;
     let counts: [(&str, &str, Count); 2] = [
-        ("redis_db_keys", "Keys.", |one| one.keys),
-        ("redis_db_keys_expiring", "Keys that expire.", |one| {
+        ("redis_db_keys", "Keys per database.", |one| one.keys),
+        ("redis_db_keys_expiring", "Keys with an expiry.", |one| {
             one.expires
         }),
     ];
@@ -307,10 +313,10 @@ fn durations(page: &mut Page, snapshot: &Snapshot) {
     page.family(
         sync,
         "histogram",
-        "How long the log takes until entries are as durable as asked.",
+        "Time until log entries reach the requested durability (fsync latency).",
     );
     page.histogram(sync, &[], snapshot.stages.of(super::Stage::Sync));
-    page.family(stages, "histogram", "How long each stage of a write takes.");
+    page.family(stages, "histogram", "Latency of each stage of a write.");
     for (stage, histogram) in snapshot.stages.iter() {
         page.histogram(stages, &[("stage", stage.name())], histogram);
     }
@@ -318,13 +324,13 @@ fn durations(page: &mut Page, snapshot: &Snapshot) {
     page.family(
         trips,
         "histogram",
-        "How long heartbeats take to another node and back.",
+        "Round-trip time of heartbeats to a peer.",
     );
     for (node, histogram) in &snapshot.trips {
         page.histogram(trips, &[("to", &node.to_string())], histogram);
     }
     let commands = "quorate_command_duration_seconds";
-    page.family(commands, "histogram", "How long commands take.");
+    page.family(commands, "histogram", "Command latency.");
     for (command, stats) in &snapshot.commands {
         if let Some(histogram) = &stats.latency {
             page.histogram(commands, &[("cmd", command)], histogram);

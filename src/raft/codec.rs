@@ -124,7 +124,7 @@ pub(super) fn decode_kept(bytes: &[u8]) -> io::Result<StoredMembership> {
     if bytes.is_empty() {
         return Ok(StoredMembership::default());
     }
-    let mut fields = Fields::begin(bytes, "kept membership")?;
+    let mut fields = Fields::begin(bytes, "stored membership")?;
     let known = fields.u8()? != 0;
     let position = Position {
         term: fields.u64()?,
@@ -161,7 +161,7 @@ impl<'a> Fields<'a> {
     pub(super) fn invalid(&self) -> io::Error {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("not a {} of ours", self.what),
+            format!("malformed {}", self.what),
         )
     }
 

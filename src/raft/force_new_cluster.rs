@@ -45,7 +45,7 @@ impl Remains {
         let behind = log.last().map_or(0, |last| last.index + 1);
         while next < behind {
             let records = log.read(next..behind, APPLY_READ_BYTES).await?;
-            let hole = || io::Error::other(format!("the log has a hole at {next}"));
+            let hole = || io::Error::other(format!("the log has a gap at {next}"));
             next = records.last().ok_or_else(hole)?.position.index + 1;
             for record in records {
                 match record.kind {

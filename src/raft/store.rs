@@ -113,7 +113,10 @@ impl LogStore {
     /// Why a part of `range` behind the log's end is not there, where storage has failed.
     fn refused_behind(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
         let why = self.proposals.poisoned()?;
-        let text = format!("the log ends before {} and takes nothing: {why}", range.end);
+        let text = format!(
+            "the log ends before {} and accepts no writes: {why}",
+            range.end
+        );
         (end < range.end && !range.is_empty()).then(|| io::Error::other(text))
     }
 
@@ -223,7 +226,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        assert!(committed >= self.committed, "the commit index went back");
+        assert!(
+            committed >= self.committed,
+            "the commit index moved backwards"
+        );
         self.committed = committed;
         #[cfg(feature = "sim")]
         if let Some(last) = committed {
@@ -304,7 +310,7 @@ impl RaftLogStorage<Types> for LogStore {
 fn rest_behind(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
     let indexes = records.iter().map(|record| record.position.index);
     if records.is_empty() || !indexes.eq((range.start..range.end).take(records.len())) {
-        let text = format!("the log has a hole in {range:?}");
+        let text = format!("the log has a gap in {range:?}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     Ok(range.start + records.len() as u64..range.end)

@@ -169,7 +169,7 @@ pub(super) fn put_appended(out: &mut Vec<u8>, answer: &AppendEntriesResponse<Typ
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
 pub(super) fn appended(bytes: &[u8]) -> io::Result<AppendEntriesResponse<Types>> {
-    let mut fields = Fields::of(bytes, "append answer");
+    let mut fields = Fields::of(bytes, "append reply");
     let answer = match fields.u8()? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(maybe(&mut fields)?),
@@ -206,7 +206,7 @@ pub(super) fn put_voted(out: &mut Vec<u8>, answer: &VoteResponse<Types>) {
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
 pub(super) fn voted(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
-    let mut fields = Fields::of(bytes, "vote answer");
+    let mut fields = Fields::of(bytes, "vote reply");
     let (vote, granted) = (vote(&mut fields)?, fields.flag()?);
     let answer = VoteResponse::new(vote, maybe(&mut fields)?, granted);
     fields.end()?;
@@ -216,7 +216,7 @@ pub(super) fn voted(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
 /// # Errors
 /// `InvalidData` where the bytes are no vote alone.
 pub(super) fn asked_vote(bytes: &[u8]) -> io::Result<Vote> {
-    let mut fields = Fields::of(bytes, "question whom a node follows");
+    let mut fields = Fields::of(bytes, "leader query");
     let vote = vote(&mut fields)?;
     fields.end()?;
     Ok(vote)
@@ -225,7 +225,7 @@ pub(super) fn asked_vote(bytes: &[u8]) -> io::Result<Vote> {
 /// # Errors
 /// `InvalidData` where the bytes are neither yes nor no.
 pub(super) fn yes(bytes: &[u8]) -> io::Result<bool> {
-    let mut fields = Fields::of(bytes, "yes or no");
+    let mut fields = Fields::of(bytes, "boolean reply");
     let yes = fields.flag()?;
     fields.end()?;
     Ok(yes)
@@ -266,7 +266,7 @@ pub(super) fn put_transferred(out: &mut Vec<u8>, answer: &TransferLeaderResponse
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
 pub(super) fn transferred(bytes: &[u8]) -> io::Result<TransferLeaderResponse<Types>> {
-    let mut fields = Fields::of(bytes, "transfer answer");
+    let mut fields = Fields::of(bytes, "transfer reply");
     let answer = match fields.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
@@ -292,7 +292,7 @@ pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
 /// # Errors
 /// `InvalidData` where the bytes are no such announcement, or it is newer than its leader.
 pub(super) fn checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
-    let mut fields = Fields::of(bytes, "checkpoint's announcement");
+    let mut fields = Fields::of(bytes, "checkpoint announcement");
     let (vote, last_log_id) = (vote(&mut fields)?, maybe(&mut fields)?);
     // A kept membership may be none at all, but not between nodes.
     let newer = last_log_id.is_some_and(|id| id.leader_id > vote.leader_id);
@@ -314,7 +314,7 @@ pub(super) fn put_installed(out: &mut Vec<u8>, answer: &SnapshotResponse<Types>)
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
 pub(super) fn installed(bytes: &[u8]) -> io::Result<SnapshotResponse<Types>> {
-    let mut fields = Fields::of(bytes, "checkpoint's answer");
+    let mut fields = Fields::of(bytes, "checkpoint reply");
     let answer = SnapshotResponse::new(vote(&mut fields)?);
     fields.end()?;
     Ok(answer)

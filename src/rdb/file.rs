@@ -115,14 +115,15 @@ impl<R: Read> FileReader<R> {
         let (digits, known) = match &magic {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], REDIS_VERSION_MAX),
             [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (&digits[..], VALKEY_VERSION_MAX),
-            _ => return Err(Damage::At(0, "no RDB file begins so".into())),
+            _ => return Err(Damage::At(0, "not an RDB file".into())),
         };
         let number = std::str::from_utf8(digits).ok();
         let Some(version) = number.and_then(|digits| digits.parse().ok()) else {
-            return Err(Damage::At(0, "the version is no number".into()));
+            return Err(Damage::At(0, "invalid RDB version".into()));
         };
         let Some(dialect) = Dialect::of(version) else {
-            let what = format!("RDB version {version} is not known, versions up to {known} are");
+            let what =
+                format!("unsupported RDB version {version}; versions up to {known} are supported");
             return Err(Damage::Unknown(source.position(), what));
         };
         Ok(FileReader {
@@ -212,7 +213,7 @@ impl<R: Read> FileReader<R> {
                 247 => {
                     let id = self.number()?;
                     self.skip(&[Shape::Length, Shape::Length, Shape::Module])?;
-                    self.what = format!("what module {} has of its own", module_name(id));
+                    self.what = format!("auxiliary data of module {}", module_name(id));
                     return Ok(Item::LeftOut(LeftOut {
                         db: self.db,
                         key: b"",
@@ -235,8 +236,7 @@ impl<R: Read> FileReader<R> {
                 241 if self.dialect == Dialect::Redis => {}
                 number => {
                     let Some(kind) = kinds::find(number, self.dialect) else {
-                        let what =
-                            format!("a value of kind {number}, which this build does not know");
+                        let what = format!("unsupported value type {number}");
                         return Err(Damage::Unknown(at, what));
                     };
                     return self.take_key(kind);
@@ -256,7 +256,7 @@ impl<R: Read> FileReader<R> {
         match written {
             0 => Ok(()),
             _ if written == found => Ok(()),
-            _ => Err(self.source.damage("the checksum of all before is another")),
+            _ => Err(self.source.damage("RDB checksum mismatch")),
         }
     }
 
@@ -273,7 +273,7 @@ impl<R: Read> FileReader<R> {
         self.value.begin(BULK_BYTES_MAX);
         self.source.string(&mut self.value)?;
         let string = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
-        string.ok_or_else(|| self.source.damage("this string makes no sense"))
+        string.ok_or_else(|| self.source.damage("invalid string"))
     }
 
     fn take_template(&mut self) -> Result<(), Damage> {
@@ -283,7 +283,7 @@ impl<R: Read> FileReader<R> {
             let field = self.string()?;
             self.template_bytes += field.len() + size_of::<Vec<u8>>();
             if self.template_bytes > TEMPLATE_BYTES_MAX {
-                return Err(self.source.damage("the templates of hashes are too large"));
+                return Err(self.source.damage("hash templates are too large"));
             }
             fields.push(field);
         }
@@ -397,7 +397,7 @@ impl<R: Read> FileReader<R> {
             let packed = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
             let unpacked = packed.and_then(|packed| listpack(&packed, &mut values));
             let number = unpacked.and_then(|()| crate::resp::parse_int(values.iter().next()?));
-            number.ok_or_else(|| self.source.damage("this hash makes no sense"))? as u64
+            number.ok_or_else(|| self.source.damage("invalid hash"))? as u64
         } else {
             let number = self.number()?;
             values.push_number(number as i64);
@@ -414,7 +414,7 @@ impl<R: Read> FileReader<R> {
         };
         let fields = self.templates.get(&number);
         let Some(fields) = fields.filter(|fields| fields.len() + 1 == values.len()) else {
-            return Err(self.source.damage("a hash whose template is not there"));
+            return Err(self.source.damage("a hash whose template is missing"));
         };
         self.value.begin(BULK_BYTES_MAX);
         let content = &mut self.value.bytes;

@@ -112,7 +112,7 @@ fn all_that_stands_between_keys_is_read() {
     let lines = show(&file(b"REDIS0012", &parts.concat()));
     assert_eq!(lines[..3], ["redis-ver 7.2", "2 a 5000: v", "2 b 9000: v"]);
     assert!(
-        lines[3].starts_with("left out 2 : what module "),
+        lines[3].starts_with("left out 2 : auxiliary data of module "),
         "{lines:?}"
     );
     assert!(
@@ -167,18 +167,18 @@ fn what_is_not_known_is_named() {
         let last = lines.last().unwrap();
         assert!(last.contains(part), "{last}");
     };
-    named(b"REDIS0099", "version 99 is not known");
-    named(b"VALKEY099", "version 99 is not known");
-    named(b"REDIS00x9", "no number");
-    named(b"something", "no RDB file");
-    named(b"RED", "ends too early");
+    named(b"REDIS0099", "unsupported RDB version 99");
+    named(b"VALKEY099", "unsupported RDB version 99");
+    named(b"REDIS00x9", "invalid RDB version");
+    named(b"something", "not an RDB file");
+    named(b"RED", "unexpected end of file");
     named(
         &file(b"REDIS0011", &key(60, "a", &[])),
-        "at byte 9: a value of kind 60",
+        "at byte 9: unsupported value type 60",
     );
     named(
         &file(b"REDIS0009", &key(0, "a", &[0xFF])),
-        "damaged at byte 13",
+        "corrupt at byte 13",
     );
     let mut damaged = file(b"REDIS0009", &key(0, "a", b"\x01v"));
     damaged[13] ^= 1;

@@ -32,7 +32,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Damage::Unreadable(error) => write!(f, "cannot be read: {error}"),
-            Damage::At(at, what) => write!(f, "damaged at byte {at}: {what}"),
+            Damage::At(at, what) => write!(f, "corrupt at byte {at}: {what}"),
             Damage::Unknown(at, what) => write!(f, "at byte {at}: {what}"),
         }
     }
@@ -146,7 +146,10 @@ impl<R: Read> Source<R> {
     }
 
     fn ended(&self) -> Damage {
-        Damage::At(self.before + self.end as u64, "it ends too early".into())
+        Damage::At(
+            self.before + self.end as u64,
+            "unexpected end of file".into(),
+        )
     }
 
     #[inline]
@@ -209,14 +212,14 @@ impl<R: Read> Source<R> {
                 u64::from_be_bytes(bytes)
             }
             (3, kind) => return Ok(Err(kind)),
-            _ => return Err(self.damage("no length begins so")),
+            _ => return Err(self.damage("invalid length encoding")),
         }))
     }
 
     /// Copies a number.
     pub fn length(&mut self, out: &mut Copied) -> Result<u64, Damage> {
         let length = self.length_or_kind(out)?;
-        length.map_err(|_| self.damage("a string where a number belongs"))
+        length.map_err(|_| self.damage("expected a number, found a string"))
     }
 
     /// Copies a string as it is.
@@ -230,7 +233,7 @@ impl<R: Read> Source<R> {
                 self.length(out)?;
                 self.copy(count, out)
             }
-            Err(_) => Err(self.damage("no string begins so")),
+            Err(_) => Err(self.damage("invalid string encoding")),
         }
     }
 
@@ -268,7 +271,7 @@ impl<R: Read> Source<R> {
                 3 => self.copy(4, out)?,
                 4 => self.copy(8, out)?,
                 5 => self.string(out)?,
-                _ => return Err(self.damage("no value of a module begins so")),
+                _ => return Err(self.damage("invalid module value opcode")),
             }
         }
     }
@@ -283,7 +286,7 @@ impl<R: Read> Source<R> {
             match self.length(out)? {
                 0 | 3 => self.string(out)?,
                 1 | 2 => self.copy(8, out)?,
-                _ => return Err(self.damage("no element of an array begins so")),
+                _ => return Err(self.damage("invalid array element encoding")),
             }
         }
         Ok(())

@@ -20,9 +20,9 @@ use super::transport::Transport;
 
 /// What a client from elsewhere is told in protected mode.
 const DENIED: &[u8] =
-    b"-DENIED quorate is running in protected mode: only clients of this machine are served, since \
-    the default user has no password. Set one from this machine with 'CONFIG SET requirepass', or with \
-    --requirepass. Where the network is trusted, 'CONFIG SET protected-mode no' does as well.\r\n";
+    b"-DENIED quorate is running in protected mode: only local clients are accepted because the default user \
+         has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
+         trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
 
 /// What a client above `maxclients` is told.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";

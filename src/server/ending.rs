@@ -88,7 +88,7 @@ impl Connections {
         tracing::warn!(
             client = connection.client.session.address,
             bytes = connection.output_bytes(),
-            "closed: its unread replies passed client-output-buffer-limit"
+            "client disconnected: client-output-buffer-limit exceeded"
         );
         self.counters.connections_overflowed += 1;
         self.abort(id);
@@ -104,7 +104,7 @@ impl Connections {
             client = connection.client.session.address,
             bytes = connection.input_bytes(),
             unread_bytes = connection.output_bytes(),
-            "closed: its requests that wait passed client-query-buffer-limit"
+            "client disconnected: client-query-buffer-limit exceeded"
         );
         self.counters.connections_overfed += 1;
         self.abort(id);
@@ -124,7 +124,7 @@ impl Connections {
             tracing::warn!(
                 client = connection.client.session.address,
                 bytes,
-                "closed: the connections' buffers passed maxmemory-clients, and its are the largest"
+                "client evicted: maxmemory-clients exceeded, and it had the largest buffers"
             );
             self.counters.connections_evicted += 1;
             self.abort(id);

@@ -68,7 +68,8 @@ impl Listening {
             listeners.push(Listener::plain(open(address)?));
         }
         if let Some(handshakes) = &self.handshakes {
-            let failed = |error| Fatal::Setup(format!("no thread for handshakes: {error}"));
+            let failed =
+                |error| Fatal::Setup(format!("cannot start the TLS handshake thread: {error}"));
             handshakes.start().map_err(failed)?;
             for address in &self.secured {
                 listeners.push(Listener::secured(open(address)?, handshakes.clone()));
@@ -126,7 +127,7 @@ fn addresses(bind: &[String], port: u16) -> Result<Vec<SocketAddr>, Fatal> {
             Err(_) if optional => continue,
             Err(error) => {
                 return Err(Fatal::Setup(format!(
-                    "bind {host}: {error}: give an address of this machine"
+                    "bind {host}: {error}: use an address of this machine"
                 )));
             }
         };
@@ -139,7 +140,7 @@ fn addresses(bind: &[String], port: u16) -> Result<Vec<SocketAddr>, Fatal> {
         }
     }
     if found.is_empty() && !bind.is_empty() {
-        let why = "this machine has none of the addresses of bind: give one that it has";
+        let why = "none of the bind addresses exists on this machine: use one that does";
         return Err(Fatal::Setup(why.into()));
     }
     Ok(found)
@@ -154,11 +155,12 @@ fn is_missing(error: &io::Error) -> bool {
 fn cannot_listen(address: SocketAddr, error: &io::Error) -> Fatal {
     Fatal::Setup(match error.raw_os_error() {
         Some(libc::EADDRINUSE) => {
-            format!("{address} is in use: stop what listens there, or give another --port")
+            format!(
+                "{address} is already in use: stop the process that listens there, or use another --port"
+            )
         }
         Some(libc::EACCES) => format!(
-            "{address} is not allowed: give a --port above 1023, or the capability \
-             CAP_NET_BIND_SERVICE"
+            "permission denied for {address}: use a --port above 1023, or grant CAP_NET_BIND_SERVICE"
         ),
         Some(libc::EMFILE | libc::ENFILE) => {
             format!("cannot listen on {address}: {error}{}", advice(error))

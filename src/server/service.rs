@@ -39,14 +39,14 @@ impl Service {
     /// Where there can be no second process.
     pub fn begin(config: &Config, steps: usize) -> Result<Service, Fatal> {
         let parent = if config.daemonize() {
-            let failed = |error| Fatal::Setup(format!("cannot go to the background: {error}"));
+            let failed = |error| Fatal::Setup(format!("cannot daemonize: {error}"));
             Some(daemonize().map_err(failed)?)
         } else {
             None
         };
         let systemd = if config.supervised() {
             let connected = notify_socket();
-            let unheard = |error: &io::Error| tracing::warn!("systemd is told nothing: {error}");
+            let unheard = |error: &io::Error| tracing::warn!("cannot notify systemd: {error}");
             connected.inspect_err(unheard).ok()
         } else {
             None
@@ -67,7 +67,7 @@ impl Service {
             match fs::write(path, format!("{}\n", std::process::id())) {
                 Ok(()) => self.has_pid_file.store(true, Ordering::Relaxed),
                 // As Redis: its stock file names a place that only root may write to.
-                Err(error) => tracing::warn!("no pidfile {}: {error}", path.display()),
+                Err(error) => tracing::warn!("cannot write pidfile {}: {error}", path.display()),
             }
         }
     }
@@ -97,7 +97,7 @@ impl Service {
         if let Some(systemd) = &self.systemd
             && let Err(error) = systemd.send(state.as_bytes())
         {
-            tracing::warn!("systemd was not told '{}': {error}", state.trim());
+            tracing::warn!("cannot send '{}' to systemd: {error}", state.trim());
         }
     }
 }
@@ -116,7 +116,7 @@ impl Drop for Service {
 /// The socket on which systemd hears of a service's state (`sd_notify(3)`).
 fn notify_socket() -> io::Result<UnixDatagram> {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else {
-        let why = "the environment has no NOTIFY_SOCKET, is this its service?";
+        let why = "NOTIFY_SOCKET is not set; is this process a systemd service?";
         return Err(io::Error::new(io::ErrorKind::NotFound, why));
     };
     let address = match name.as_encoded_bytes().strip_prefix(b"@") {

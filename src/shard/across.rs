@@ -25,8 +25,9 @@ impl Shard {
         }
         let mut spans = Vec::new();
         let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
-            self.fault =
-                Some("damaged: the log holds a command whose arguments are cut".to_string());
+            self.fault = Some(
+                "data corruption: the log contains a command with truncated arguments".to_string(),
+            );
             return Step::Stalled;
         };
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = command.spec.route {

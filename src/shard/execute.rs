@@ -232,8 +232,9 @@ impl Shard {
     ) {
         let mut spans = std::mem::take(&mut self.spans);
         let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
-            self.fault =
-                Some("damaged: the log holds a command whose arguments are cut".to_string());
+            self.fault = Some(
+                "data corruption: the log contains a command with truncated arguments".to_string(),
+            );
             return;
         };
         let place = (self.id, self.shards);

@@ -60,7 +60,7 @@ impl Shard {
             SnapshotPart::Chunk(chunk) => match self.install_chunk(&chunk) {
                 Ok(()) => return Replaced::Chunk,
                 Err(error) => {
-                    let why = format!("the checkpoint that was received: {error}");
+                    let why = format!("cannot load the received checkpoint: {error}");
                     supply.fail(why.clone());
                     self.fault = Some(why);
                 }

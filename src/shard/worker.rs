@@ -413,8 +413,8 @@ impl Shard {
         let found = mutation::head(bytes).and_then(|head| Some((head, by_id(head.id)?)));
         if found.is_none() {
             self.fault = Some(
-                "the log holds a command that this version does not know: run the version that \
-                 wrote it, or a later one"
+                "the log contains a command unknown to this version: run the version that wrote it, or a later \
+                 one"
                     .to_string(),
             );
         }
@@ -422,8 +422,8 @@ impl Shard {
             && let Some(name) = custom::lacking(spec, bytes)
         {
             self.fault = Some(format!(
-                "the log holds the command '{name}' of an application, which this one has not registered: \
-                 run the one that has, or register it"
+                "the log contains the custom command '{name}', which this application has not registered: \
+                 register it, or run the application that does"
             ));
             return None;
         }

@@ -66,12 +66,14 @@ pub fn private_key(path: &Path, password: Option<&str>) -> Result<PrivateKeyDer<
     let text = fs::read(path).map_err(|error| at(path, &error))?;
     if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {
         if contains(&text, OLD_ENCRYPTION.as_bytes()) {
-            let advice = "its encryption is an old one; 'openssl pkcs8 -topk8 -in KEY -out NEW' writes another";
+            let advice = "legacy key encryption is not supported; convert it with 'openssl pkcs8 -topk8 -in KEY \
+                 -out NEW'";
             return Err(at(path, &advice));
         }
         return PrivateKeyDer::from_pem_slice(&text).map_err(|error| at(path, &error));
     }
-    let password = password.ok_or_else(|| at(path, &"it needs tls-key-file-pass"))?;
+    let password =
+        password.ok_or_else(|| at(path, &"the key is encrypted: set tls-key-file-pass"))?;
     let text = String::from_utf8_lossy(&text);
     let section = text
         .find("-----BEGIN ENCRYPTED")
@@ -80,7 +82,7 @@ pub fn private_key(path: &Path, password: Option<&str>) -> Result<PrivateKeyDer<
     let sealed = EncryptedPrivateKeyInfo::try_from(document.as_bytes());
     let sealed = sealed.map_err(|error| at(path, &error))?;
     let key = sealed.decrypt(password);
-    let key = key.map_err(|_| at(path, &"tls-key-file-pass does not open it"))?;
+    let key = key.map_err(|_| at(path, &"cannot decrypt the key with tls-key-file-pass"))?;
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 

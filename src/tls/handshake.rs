@@ -46,7 +46,7 @@ impl Handshake {
     /// Why it ends here. The client is told by what is in [`Handshake::outgoing`].
     pub fn take(&mut self, bytes: &[u8]) -> Result<bool, String> {
         if self.has_failed {
-            return Err("it has failed before".into());
+            return Err("the handshake has already failed".into());
         }
         self.incoming.extend_from_slice(bytes);
         let taken = self.go_on();
@@ -58,7 +58,7 @@ impl Handshake {
                 append(data, &mut self.outgoing);
             }
         } else if self.incoming.len() + self.content.len() > TLS_HANDSHAKE_BYTES_MAX {
-            return Err("its messages are too long".into());
+            return Err("handshake messages are too long".into());
         }
         taken
     }
@@ -86,14 +86,14 @@ impl Handshake {
                 Ok(ConnectionState::WriteTraffic(_)) => (self.is_done, goes_on) = (true, false),
                 Ok(ConnectionState::BlockedHandshake) => goes_on = false,
                 Ok(ConnectionState::PeerClosed) => self.has_left = true,
-                Ok(_) => failed = Some("the client has ended it".into()),
+                Ok(_) => failed = Some("aborted by the client".into()),
                 Err(error) => failed = Some(error.to_string()),
             }
             self.incoming.drain(..discard.min(self.incoming.len()));
             match failed {
                 Some(why) => return Err(why),
                 None if self.has_left && self.connection.is_handshaking() => {
-                    return Err("the client has ended it".into());
+                    return Err("aborted by the client".into());
                 }
                 None if goes_on => {}
                 None => return Ok(self.is_done),

@@ -169,7 +169,7 @@ impl Guest {
                 });
             }
             match self.socket.read(&mut bytes) {
-                Ok(0) => return Err("the client went away".into()),
+                Ok(0) => return Err("the client disconnected".into()),
                 Ok(count) => match self.handshake.take(&bytes[..count]) {
                     Ok(is_done) => self.is_done = is_done,
                     Err(why) => {
@@ -267,7 +267,7 @@ impl Greeter {
         let guests = std::mem::take(&mut self.guests);
         for (mut guest, is_ready) in guests.into_iter().zip(ready) {
             let progress = match is_ready {
-                _ if guest.until <= now => Err("it took too long".into()),
+                _ if guest.until <= now => Err("timed out".into()),
                 true => guest.go_on(),
                 false => Ok(Progress::Waits),
             };
@@ -297,9 +297,11 @@ impl Greeter {
             match settings.server() {
                 Ok(server) => {
                     self.server = server;
-                    tracing::info!("the certificates for clients were read again");
+                    tracing::info!("TLS certificates for clients reloaded");
                 }
-                Err(why) => tracing::error!("TLS for clients stays as it was: {why}"),
+                Err(why) => {
+                    tracing::error!("TLS reload failed; keeping the old certificate: {why}")
+                }
             }
         }
         for (socket, receiver) in new {
@@ -316,7 +318,10 @@ impl Greeter {
         if self.guests.len() >= TLS_HANDSHAKES_MAX {
             // Who says nothing keeps nobody out.
             let oldest = self.guests.remove(0);
-            self.tell(oldest.socket.peer_addr().ok(), "too many others begin");
+            self.tell(
+                oldest.socket.peer_addr().ok(),
+                "too many concurrent handshakes",
+            );
         }
         let mut guest = Guest {
             socket,
@@ -338,9 +343,9 @@ impl Greeter {
         let client = client.map_or_else(|| "a client".into(), |client| client.to_string());
         let others = match std::mem::take(&mut self.untold) {
             0 => String::new(),
-            count => format!("; so did {count} others before"),
+            count => format!("; {count} earlier failures were not logged"),
         };
-        tracing::warn!("the TLS handshake of {client} failed: {why}{others}");
+        tracing::warn!("TLS handshake with {client} failed: {why}{others}");
         self.told = Some(Instant::now());
     }
 }

@@ -61,7 +61,7 @@ impl Session {
     #[inline]
     pub fn open(&mut self, came: &mut [u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
         if self.has_failed {
-            return Err("the connection has failed before".into());
+            return Err("the connection has already failed".into());
         }
         if self.incomplete.is_empty() {
             let used = self.open_records(came, &mut take)?;
@@ -118,7 +118,7 @@ impl Session {
     #[inline]
     pub fn seal(&mut self, content: &[u8], sealed: &mut Vec<u8>) -> Result<(), String> {
         if self.has_failed {
-            return Err("the connection has failed before".into());
+            return Err("the connection has already failed".into());
         }
         sealed.append(&mut self.outgoing);
         let records = content.len() / RECORD_BYTES + 1;
@@ -189,7 +189,7 @@ impl Session {
                     self.has_left = true;
                     None
                 }
-                Ok(_) => Some(Err("the connection has ended".into())),
+                Ok(_) => Some(Err("the connection is closed".into())),
                 Err(error) => Some(Err(error.to_string())),
             };
             self.incomplete.drain(..discard);

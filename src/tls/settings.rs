@@ -100,7 +100,10 @@ impl Settings {
         let mut server = server.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 let key = self.key.display();
-                at(&self.certificate, &format!("the key in {key} is another's"))
+                at(
+                    &self.certificate,
+                    &format!("the key in {key} does not match the certificate"),
+                )
             }
             error => wrong(error),
         })?;
@@ -126,8 +129,8 @@ impl Settings {
         }
         let (file, folder) = (&self.authorities_file, &self.authorities_folder);
         let Some(shown) = file.as_ref().or(folder.as_ref()) else {
-            let text = "clients have to show a certificate: name the authorities behind it in \
-                        tls-ca-cert-file or tls-ca-cert-dir, or say tls-auth-clients no";
+            let text = "client certificates are required, but no CA is configured: set tls-ca-cert-file or \
+                 tls-ca-cert-dir, or tls-auth-clients no";
             return Err(text.into());
         };
         let authorities = Arc::new(authorities(file.as_deref(), folder.as_deref())?);
@@ -171,7 +174,7 @@ impl Settings {
                 let there = there.collect::<Vec<_>>().join(":");
                 let asked = asked.join(":");
                 return Err(format!(
-                    "no cipher of '{asked}' is there: there are {there}"
+                    "no supported cipher in '{asked}'; supported: {there}"
                 ));
             }
             provider
@@ -224,16 +227,14 @@ fn versions(words: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Strin
             "tlsv1" | "tlsv1.1" => {}
             _ => {
                 return Err(format!(
-                    "tls-protocols: '{word}' is none of TLSv1.2 and TLSv1.3"
+                    "tls-protocols: unknown protocol '{word}', expected TLSv1.2 or TLSv1.3"
                 ));
             }
         }
     }
     match (found.is_empty(), words.trim().is_empty()) {
         (true, true) => Ok(vec![&TLS13, &TLS12]),
-        (true, false) => {
-            Err("tls-protocols: TLSv1.2 and TLSv1.3 are safe, name one of them".into())
-        }
+        (true, false) => Err("tls-protocols must include TLSv1.2 or TLSv1.3".into()),
         (false, _) => Ok(found),
     }
 }

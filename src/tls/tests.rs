@@ -291,8 +291,12 @@ fn what_is_wrong_with_files_is_told() {
         ("tls-key-file", "empty.pem", "empty.pem: "),
         ("tls-key-file", "other.key", "server.pem: "),
         ("tls-auth-clients", "yes", "tls-ca-cert-file"),
-        ("tls-protocols", "SSLv3", "'SSLv3' is none of"),
-        ("tls-protocols", "TLSv1.1", "name one of them"),
+        ("tls-protocols", "SSLv3", "unknown protocol 'SSLv3'"),
+        (
+            "tls-protocols",
+            "TLSv1.1",
+            "must include TLSv1.2 or TLSv1.3",
+        ),
         ("tls-ciphersuites", "TLS_NOSUCH", "TLS_AES_128_GCM_SHA256"),
     ] {
         let is_file = !value.is_empty() && room.folder.path().join(value).exists();
@@ -335,14 +339,10 @@ fn an_encrypted_key_needs_its_password() {
         room.settings(&pairs).server()
     };
     assert!(settings("s3cret").is_ok());
-    assert!(
-        settings("")
-            .unwrap_err()
-            .contains("needs tls-key-file-pass")
-    );
+    assert!(settings("").unwrap_err().contains("set tls-key-file-pass"));
     let why = settings("other").unwrap_err();
     assert!(
-        why.contains("does not open it") && !why.contains("other"),
+        why.contains("cannot decrypt the key") && !why.contains("other"),
         "{why}"
     );
     let old = room.path("old.key");

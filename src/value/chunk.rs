@@ -297,7 +297,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
         }),
-        _ => return Err(ImageError("unknown kind of record")),
+        _ => return Err(ImageError("unknown record type")),
     };
     Ok((record, bytes.len() - reader.rest().len()))
 }

@@ -109,10 +109,7 @@ fn who_lacks_a_type_says_so() {
     register();
     let folder = tempfile::tempdir().unwrap();
     for (line, expected) in [
-        (
-            "NOTES a",
-            "the log holds the command 'note' of an application",
-        ),
+        ("NOTES a", "the log contains the custom command 'note'"),
         ("SAVE", "a value of the type 'notes' of an application"),
     ] {
         let port = free_port();

@@ -199,8 +199,8 @@ fn a_node_alone_leads() {
 fn changes_that_make_no_sense_are_refused() {
     on_each(|server| {
         let mut wire = server.wire();
-        let no_address = "'here' is no node address: write host:port or host:port@peerport";
-        let no_member = "'x' names no member: write its id or host:port";
+        let no_address = "invalid node address 'here': expected host:port or host:port@peerport";
+        let no_member = "invalid member 'x': expected a node id or host:port";
         for (command, why) in [
             ("RAFT ADDPEER here", no_address),
             ("RAFTADDPEER here LEARNER", no_address),
@@ -210,8 +210,8 @@ fn changes_that_make_no_sense_are_refused() {
             ("RAFTREMOVEPEER x", no_member),
             ("RAFT PROMOTE x", no_member),
             ("RAFT TRANSFER 1 2", "syntax error"),
-            ("RAFT REMOVEPEER 9", "9 is no member of this cluster"),
-            ("RAFT PROMOTE b:1", "b:1 is no member of this cluster"),
+            ("RAFT REMOVEPEER 9", "9 is not a member of this cluster"),
+            ("RAFT PROMOTE b:1", "b:1 is not a member of this cluster"),
         ] {
             assert_eq!(wire.run(command), error(&format!("ERR {why}")), "{command}");
         }

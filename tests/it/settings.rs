@@ -275,7 +275,9 @@ fn limits_of_encodings_hold_everywhere_from_their_place_in_the_log_on() {
             "{values:?}"
         );
         let refused = other.run("CONFIG SET requirepass x set-max-intset-entries 2");
-        assert!(matches!(&refused, Value::Error(text) if text.contains("in a call of its own")));
+        assert!(
+            matches!(&refused, Value::Error(text) if text.contains("in a separate CONFIG SET"))
+        );
         for line in ["MULTI", "CONFIG SET hash-max-listpack-entries 7", "SET a 1"] {
             other.run(line);
         }

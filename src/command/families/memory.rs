@@ -66,23 +66,23 @@ pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes);
     if used < SMALL_BYTES {
-        return Reply::Verbatim("Too little memory is used to say anything.\n".into());
+        return Reply::Verbatim("Too little memory is in use for a diagnosis.\n".into());
     }
     let mut text = String::new();
     if memory.used_bytes_peak > used / 2 * 3 {
-        text.push_str("Peak: more than 1.5 times of what is used now was used before.\n");
+        text.push_str("Peak: peak memory was more than 1.5 times the current usage.\n");
     }
     if memory.rss_bytes > used / 2 * 3 {
-        text.push_str("Resident: the process holds more than 1.5 times of what is used.\n");
+        text.push_str("Resident: RSS is more than 1.5 times the used memory (fragmentation).\n");
     }
     if memory.log_bytes > memory.dataset_bytes {
-        text.push_str("Log: entries kept for followers take more than the data.\n");
+        text.push_str("Log: entries cached for followers use more memory than the dataset.\n");
     }
     if memory.system_bytes != 0 && memory.rss_bytes > memory.system_bytes / 10 * 9 {
-        text.push_str("System: more than 90 % of the machine's memory is taken.\n");
+        text.push_str("System: more than 90 % of the machine's memory is in use.\n");
     }
     if text.is_empty() {
-        text.push_str("Nothing stands out.\n");
+        text.push_str("No memory issues detected.\n");
     }
     Reply::Verbatim(text)
 }
@@ -106,7 +106,10 @@ mod tests {
     fn what_stands_out_is_told() {
         let mb = 1 << 20;
         assert!(says(mb, mb, mb).starts_with("Too little"));
-        assert_eq!(says(10 * mb, 10 * mb, 12 * mb), "Nothing stands out.\n");
+        assert_eq!(
+            says(10 * mb, 10 * mb, 12 * mb),
+            "No memory issues detected.\n"
+        );
         assert!(says(10 * mb, 20 * mb, 12 * mb).starts_with("Peak"));
         assert!(says(10 * mb, 10 * mb, 20 * mb).starts_with("Resident"));
     }

@@ -19,14 +19,14 @@ views.cluster = {
     const address = h('input', { 'aria-label': 'Address of a running node', placeholder: 'host:port of a running node', required: true });
     const add = (event) => {
       event.preventDefault();
-      change(`Take ${address.value} into the cluster? It gets a copy of all data, and then a vote.`, 'Add it', 'RAFT', 'ADDPEER', address.value);
+      change(`Add ${address.value} to the cluster? It joins as a learner and becomes a voter once it has caught up.`, 'Add', 'RAFT', 'ADDPEER', address.value);
     };
-    const save = () => change('Write all data of this node to its disk? It goes on serving meanwhile.', 'Write a checkpoint', 'BGSAVE');
+    const save = () => change('Write a checkpoint on this node? It keeps serving in the meantime.', 'Write a checkpoint', 'BGSAVE');
     return [
       this.facts,
       h('h2', null, 'Members'),
       this.members,
-      h('h2', null, 'Change it'),
+      h('h2', null, 'Actions'),
       h('form', { class: 'row', onsubmit: add }, address, h('button', null, 'Add this node')),
       h('p', null, h('button', { onclick: save }, 'Write a checkpoint')),
     ];
@@ -36,16 +36,16 @@ views.cluster = {
     const raft = fields(info);
     const [serves, agree] = [raft.raft_has_quorum === '1', digest.state];
     this.facts.replaceChildren(facts([
-      ['Writes', h('span', { class: serves ? 'good' : 'bad' }, serves ? 'are taken' : 'have no majority')],
+      ['Writes', h('span', { class: serves ? 'good' : 'bad' }, serves ? 'accepted' : 'quorum lost')],
       ['Leader', raft.raft_leader_address || 'none'],
       ['Replicas', peers.length < 2 ? 'none' : h('span', { class: agree === 'alarm' ? 'bad' : agree === 'ok' ? 'good' : 'quiet' },
-        { ok: `agree at entry ${digest.agreed_index}`, alarm: `differ: ${digest.mismatch}`, unknown: 'not compared yet' }[agree])],
+        { ok: `consistent at index ${digest.agreed_index}`, alarm: `divergence detected: ${digest.mismatch}`, unknown: 'not compared yet' }[agree])],
       ['Term', raft.raft_term],
-      ['Versions', `the cluster speaks ${raft.raft_cluster_version}, this node up to ${raft.raft_spoken_version}`],
-      ['Committed entries', raft.raft_committed_index],
+      ['Versions', `cluster ${raft.raft_cluster_version}, this node supports up to ${raft.raft_spoken_version}`],
+      ['Commit index', raft.raft_committed_index],
     ]));
-    this.members.replaceChildren(table(['Address', 'Role', 'Reached', '#Behind by', '#Heard', ''], peers.map((peer) => this.row(peer, raft))));
-    if (raft.raft_role !== 'leader') this.members.append(h('p', { class: 'quiet' }, 'The console of the leader shows who is behind.'));
+    this.members.replaceChildren(table(['Address', 'Role', 'Reachable', '#Lag', '#Last contact', ''], peers.map((peer) => this.row(peer, raft))));
+    if (raft.raft_role !== 'leader') this.members.append(h('p', { class: 'quiet' }, 'Replication lag is shown in the console of the leader.'));
   },
   row(peer, raft) {
     const behind = peer.matched_index == null ? '-' : `${Math.max(0, raft.raft_last_index - peer.matched_index)} entries`;
@@ -55,13 +55,13 @@ views.cluster = {
       h('button', { 'aria-label': `${text} ${peer.address}`, onclick: () => change(question, text, 'RAFT', ...command, id) }, text);
     const actions = [];
     if (peer.role === 'follower') {
-      actions.push(does('Let it lead', `Hand leadership to ${peer.address}? Commands wait for a moment.`, 'TRANSFER'));
+      actions.push(does('Make leader', `Transfer leadership to ${peer.address}? Commands pause briefly.`, 'TRANSFER'));
     }
     if (peer.role === 'learner') {
-      actions.push(does('Give it a vote', `Give ${peer.address} a vote?`, 'PROMOTE'));
+      actions.push(does('Promote', `Promote ${peer.address} to voter?`, 'PROMOTE'));
     }
     if (id !== raft.raft_node_id) {
-      actions.push(does('Remove', `Remove ${peer.address} from the cluster? To come back it has to join as a new node.`, 'REMOVEPEER'));
+      actions.push(does('Remove', `Remove ${peer.address} from the cluster? To return, it must join again.`, 'REMOVEPEER'));
     }
     const reached = h('span', { class: peer.reachable ? 'good' : 'bad' }, peer.reachable ? 'yes' : 'no');
     return [peer.address, peer.role, reached, behind, heard, h('div', { class: 'row' }, actions)];

@@ -10,7 +10,7 @@ const types = {
   async list(read, from) {
     const items = await read('LRANGE', from, from + PART - 1);
     const rows = items.map((item, at) => [from + at, plain(item)]);
-    return { columns: ['#Place', 'Element'], rows, next: items.length === PART ? from + PART : null };
+    return { columns: ['#Index', 'Element'], rows, next: items.length === PART ? from + PART : null };
   },
   async set(read, from) {
     const [next, items] = await read('SSCAN', from, 'COUNT', PART);
@@ -51,7 +51,7 @@ const left = (ms) => (ms == null ? '' : ms < 0 ? 'never' : `in ${duration(Math.c
 views.keys = {
   title: 'Keys',
   show() {
-    this.pattern = h('input', { 'aria-label': 'Pattern', placeholder: 'Pattern, as user:*', value: this.pattern?.value ?? '' });
+    this.pattern = h('input', { 'aria-label': 'Pattern', placeholder: 'Pattern, e.g. user:*', value: this.pattern?.value ?? '' });
     this.db = h('select', { 'aria-label': 'Database' }, Array.from({ length: 16 }, (_, db) => h('option', { value: db }, `Database ${db}`)));
     this.list = h('tbody');
     this.more = h('button', { onclick: () => this.load() }, 'More keys');
@@ -120,7 +120,7 @@ views.keys = {
     try {
       const [[type, ttl, size, encoding]] = await this.about([key], db);
       if (type === 'none') {
-        this.value.replaceChildren(h('p', null, `${plain(key)} is gone.`));
+        this.value.replaceChildren(h('p', null, `${plain(key)} no longer exists.`));
         return;
       }
       const shown = [['Type', type], ['Encoding', encoding], ['Expires', left(ttl)], ['Memory', size && bytes(size)]];

@@ -14,7 +14,7 @@ views.slow = {
       h('td', { class: 'wide mono' }, words.map(plain).join(' ')),
       [address, name].filter(Boolean).map(plain).join(' '),
     ]);
-    this.list.replaceChildren(table(['When', '#Took', 'Command', 'Client'], rows));
+    this.list.replaceChildren(table(['Time', '#Duration', 'Command', 'Client'], rows));
   },
 };
 
@@ -29,6 +29,6 @@ views.clients = {
     const clients = lines.map((line) => Object.fromEntries(line.split(' ').map((pair) => [pair.slice(0, pair.indexOf('=')), pair.slice(pair.indexOf('=') + 1)])));
     clients.sort((one, other) => other.age - one.age);
     const rows = clients.map((one) => [one.addr, one.name, one.user, one.cmd, one.db, duration(one.age), duration(one.idle), [one['lib-name'], one['lib-ver']].filter(Boolean).join(' ')]);
-    this.list.replaceChildren(table(['Address', 'Name', 'User', 'Last command', '#Database', '#Connected', '#Silent', 'Library'], rows));
+    this.list.replaceChildren(table(['Address', 'Name', 'User', 'Last command', '#Database', '#Age', '#Idle', 'Library'], rows));
   },
 };

@@ -59,7 +59,7 @@ views.load = {
   show() {
     this.plots = h('div', { class: 'plots' });
     this.stages = h('div');
-    return [this.plots, h('h2', null, 'Where the time of a write goes'), this.stages];
+    return [this.plots, h('h2', null, 'Write latency by stage'), this.stages];
   },
   async refresh() {
     if (!samples.length) await sample();
@@ -67,14 +67,14 @@ views.load = {
     const by = (value) => names.map((name) => ({ name, points: value(name) }));
     this.plots.replaceChildren(
       plot('Commands per second', by((name) => rate((one) => Number(one.calls[name]?.calls ?? 0))), count),
-      plot('Time of 99 of 100 calls', by((name) => steps((now, before) => slowest(name, now, before))), time),
+      plot('Command latency, p99', by((name) => steps((now, before) => slowest(name, now, before))), time),
       plot('Traffic per second', [
         { name: 'received', points: rate((one) => Number(one.stats.total_net_input_bytes)) },
         { name: 'sent', points: rate((one) => Number(one.stats.total_net_output_bytes)) },
       ], bytes),
-      plot('Reads that found their key, and did not, per second', [
-        { name: 'found', points: rate((one) => Number(one.stats.keyspace_hits)) },
-        { name: 'missed', points: rate((one) => Number(one.stats.keyspace_misses)) },
+      plot('Keyspace hits and misses per second', [
+        { name: 'hits', points: rate((one) => Number(one.stats.keyspace_hits)) },
+        { name: 'misses', points: rate((one) => Number(one.stats.keyspace_misses)) },
       ], count),
     );
     const stages = Object.entries(await ask('LATENCY', 'STAGES'));
@@ -82,7 +82,7 @@ views.load = {
     stages.sort(([one], [other]) => order.indexOf(one) - order.indexOf(other));
     const ns = (value) => time(value / 1000);
     const rows = stages.map(([name, one]) => [name, count(one.count), ns(one.mean_ns), ns(one.p50_ns), ns(one.p99_ns), ns(one.max_ns)]);
-    this.stages.replaceChildren(table(['Stage', '#Batches', '#Mean', '#Half below', '#99 % below', '#Longest'], rows));
+    this.stages.replaceChildren(table(['Stage', '#Batches', '#Mean', '#p50', '#p99', '#Max'], rows));
   },
 };
 
@@ -100,19 +100,19 @@ views.memory = {
     this.facts.replaceChildren(facts([
       ['Used', bytes(memory.used_memory)],
       ['Limit', memory.maxmemory === '0' ? 'none' : bytes(memory.maxmemory)],
-      ['When it is full', memory.maxmemory_policy],
-      ['Process', bytes(memory.used_memory_rss)],
-      ['Machine', bytes(memory.total_system_memory)],
+      ['Eviction policy', memory.maxmemory_policy],
+      ['RSS', bytes(memory.used_memory_rss)],
+      ['System memory', bytes(memory.total_system_memory)],
     ]));
     const level = (name, field) => ({ name, points: steps((now) => Number(now.memory[field])) });
     this.plots.replaceChildren(
-      plot('Memory', [level('process', 'used_memory_rss'), level('used', 'used_memory'), level('data', 'used_memory_dataset')], bytes),
-      plot('Keys that went, per second', [
+      plot('Memory', [level('RSS', 'used_memory_rss'), level('used', 'used_memory'), level('dataset', 'used_memory_dataset')], bytes),
+      plot('Expired and evicted keys per second', [
         { name: 'expired', points: rate((one) => Number(one.stats.expired_keys)) },
-        { name: 'made room', points: rate((one) => Number(one.stats.evicted_keys)) },
+        { name: 'evicted', points: rate((one) => Number(one.stats.evicted_keys)) },
       ], count),
     );
     const rows = Object.entries(keyspace).map(([name, value]) => [name, count(pairs(value).keys), count(pairs(value).expires)]);
-    this.databases.replaceChildren(table(['Database', '#Keys', '#That expire'], rows));
+    this.databases.replaceChildren(table(['Database', '#Keys', '#With TTL'], rows));
   },
 };

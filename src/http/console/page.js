@@ -26,7 +26,7 @@ const parseExactly = (text) => JSON.parse(text, (_, value, context = undefined) 
 /// What the API answers; its error is thrown.
 async function call(path, options) {
   const response = await fetch(path, options).catch(() => {
-    throw new Error('The node does not answer.');
+    throw new Error('The node is not responding.');
   });
   const body = parseExactly(await response.text());
   if (!response.ok) throw new Error(body.error);

@@ -260,7 +260,7 @@ impl Shared {
         };
         let result = match rt::file::answer(answer).await {
             Some(result) => result,
-            None => Err(io::Error::other("the thread that writes the log is gone")),
+            None => Err(io::Error::other("the log writer thread has exited")),
         };
         let mut state = self.state.borrow_mut();
         match result {

@@ -126,22 +126,22 @@ impl Recovered {
         for row in self.rows.iter() {
             let (key, value) = row.into_inner().map_err(|error| fatal(path, error))?;
             let good = match self.last {
-                Some(last) => format!("the last good record is index {}", last.index),
-                None => "no good record comes before it".to_owned(),
+                Some(last) => format!("the last valid record is index {}", last.index),
+                None => "no valid record precedes it".to_owned(),
             };
             let record = decode_row(&key, &value).ok_or_else(|| {
                 let name = match next {
                     Some(next) => format!("the row of index {next}"),
                     None => "the first row".to_owned(),
                 };
-                corrupt(format!("{name} does not match its checksum ({good})"))
+                corrupt(format!("checksum mismatch in {name} ({good})"))
             })?;
             let index = record.position.index;
             if let Some(next) = next
                 && index != next
             {
                 return Err(corrupt(format!(
-                    "the row of index {next} is missing, while index {index} is there ({good})"
+                    "the row of index {next} is missing, but index {index} is present ({good})"
                 )));
             }
             next = Some(index + 1);
@@ -176,12 +176,13 @@ impl Recovered {
             }
             () => closed
                 .filter(|&closed| end < closed)
-                .map(|closed| (closed, "there at a clean stop")),
+                .map(|closed| (closed, "present at a clean shutdown")),
         };
         if let Some((lost, how)) = lost {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{}: the log ends before index {end}, while index {} was {how}: a journal or table of the database is damaged",
+                    "{}: the log ends before index {end}, but index {} was {how}: a journal or table of the \
+                     database is corrupt",
                     path.display(),
                     lost - 1
                 ),
@@ -213,13 +214,13 @@ pub(super) fn read(
         let record = decode_row(&key, &value).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("the log row of index {next} does not match its checksum"),
+                format!("checksum mismatch in the log row of index {next}"),
             )
         })?;
         if record.position.index != next {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                format!("log index {next} is not there (purged while it was read?)"),
+                format!("log index {next} is missing (purged during the read?)"),
             ));
         }
         bytes += record.payload.len();

@@ -140,7 +140,7 @@ impl Preallocator {
 
 /// The error for an answer that never came.
 pub(super) fn gone() -> io::Error {
-    io::Error::other("the thread that prepares log segments is gone")
+    io::Error::other("the segment preallocator thread has exited")
 }
 
 impl Drop for Preallocator {

@@ -57,7 +57,7 @@ pub(super) async fn read(
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} at byte {offset}: the record of index {next} does not match its checksum",
+                    "{} at byte {offset}: checksum mismatch in the record of index {next}",
                     segment.path.display()
                 ),
             ));

@@ -149,7 +149,7 @@ fn list(directory: &Path) -> Result<Listing, Fatal> {
         if pair[1] != pair[0] + 1 {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{} is missing, while {} is there: the log has a hole",
+                    "{} is missing, but {} is present: the log has a gap",
                     file::segment_path(directory, pair[0] + 1).display(),
                     file::segment_path(directory, pair[1]).display(),
                 ),
@@ -176,7 +176,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
             .map_err(|error| Fatal::io("opening", path, error)),
         Ok(header) => Err(Fatal::Corrupt {
             what: format!(
-                "{} calls itself segment {}: the file was renamed or copied",
+                "the header of {} says segment {}: the file was renamed or copied",
                 path.display(),
                 header.sequence
             ),
@@ -187,7 +187,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
         ))),
         Err(SegmentHeaderFlaw::Damaged) => Err(Fatal::Corrupt {
             what: format!(
-                "the header of {} (byte 0) does not match its checksum",
+                "checksum mismatch in the header of {} (byte 0)",
                 path.display()
             ),
         }),
@@ -344,7 +344,7 @@ impl Walk<'_> {
             return match found.clean {
                 Some(frames) if frames > 1 => Err(Fatal::Corrupt {
                     what: format!(
-                        "the log was closed cleanly behind frame {}, and all its segments are missing",
+                        "the log was closed cleanly after frame {}, but all its segments are missing",
                         frames - 1
                     ),
                 }),
@@ -357,7 +357,7 @@ impl Walk<'_> {
             if behind.watermark >= frame || !found.boot_changed {
                 return Err(Fatal::Corrupt {
                     what: format!(
-                        "{}, but frame {} behind it in {} at byte {} is there",
+                        "{}, but the later frame {} in {} at byte {} is intact",
                         self.describe(end, frame, Some(first)),
                         first.sequence,
                         self.segments[first.at].path.display(),
@@ -370,7 +370,7 @@ impl Walk<'_> {
         {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{}, but the log was closed cleanly behind frame {}",
+                    "{}, but the log was closed cleanly after frame {}",
                     self.describe(end, self.expected.unwrap_or(0), None),
                     frames - 1
                 ),
@@ -398,8 +398,8 @@ impl Walk<'_> {
             (None, _) => (end.at, end.offset, 0),
         };
         let good = match self.index.last() {
-            Some(last) => format!("the last good record is index {}", last.index),
-            None => "no good record comes before it".to_owned(),
+            Some(last) => format!("the last valid record is index {}", last.index),
+            None => "no valid record precedes it".to_owned(),
         };
         format!(
             "{} at byte {offset}: frame {frame}, record {ordinal} in it, cannot be read ({good})",
@@ -435,7 +435,7 @@ impl Walk<'_> {
         if oldest > self.oldest_needed || hole {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "the log's first segments are missing: segment {} is needed, the oldest there is {oldest}",
+                    "the log's first segments are missing: segment {} is required, the oldest present is {oldest}",
                     self.oldest_needed
                 ),
             });
@@ -498,7 +498,7 @@ fn apply(
             .apply(change, segment.sequence, *offset)
             .map_err(|expected| Fatal::Corrupt {
                 what: format!(
-                    "{} at byte {offset}: a record of another index stands where index {expected} should",
+                    "{} at byte {offset}: expected the record of index {expected}, found another index",
                     segment.path.display()
                 ),
             })?;

@@ -169,7 +169,7 @@ fn a_flip_in_the_middle_refuses_and_names_the_place() {
                         what.contains(&format!("frame {number},")),
                         "{number}: {what}"
                     );
-                    let good = format!("the last good record is index {}", number - 1);
+                    let good = format!("the last valid record is index {}", number - 1);
                     assert!(number == 1 || what.contains(&good), "{what}");
                     if sync {
                         // A durable frame is damaged whatever boot it is.
@@ -249,7 +249,7 @@ fn after_a_clean_stop_a_missing_end_is_damage() {
         let target = changed(&directory, &path, |content| {
             content[at as usize..(at + bytes) as usize].fill(0);
         });
-        assert!(damage(open(&target)).contains("closed cleanly behind frame 4"));
+        assert!(damage(open(&target)).contains("closed cleanly after frame 4"));
     });
 }
 

@@ -241,11 +241,11 @@ impl Shared {
         let waits = full.is_some();
         match (full, state.lacks_room.is_some()) {
             (Some(error), false) => {
-                tracing::error!("the disk is full, and the log waits for room: {error}");
+                tracing::error!("disk full: the log is waiting for space: {error}");
                 state.lacks_room = Some(error.to_string());
             }
             (None, true) if result.is_ok() => {
-                tracing::info!("the log has room again");
+                tracing::info!("disk space available again: log writes resumed");
                 state.lacks_room = None;
             }
             _ => {}

@@ -241,7 +241,7 @@ impl Copies {
             .get(1..)
             .and_then(|mut rest| rest.try_get_u64_le().ok());
         let Some(index) = index else {
-            return rpc::text("a call was cut");
+            return rpc::text("truncated request");
         };
         let deadline = Instant::now() + Duration::from_millis(WAIT_ROUND_MS);
         if let Err(why) = self.group.wait_applied(index, deadline).await {
@@ -351,7 +351,7 @@ impl Copies {
             Some((u64::from(held_ms).min(COPIES_HELD_MS), wants))
         };
         let Some((held_ms, wants)) = read() else {
-            return rpc::text("a call was cut");
+            return rpc::text("truncated request");
         };
         let deadline = Instant::now() + Duration::from_millis(held_ms);
         match self.known_once(deadline, || wants.clone()).await {

@@ -59,7 +59,7 @@ impl Promise {
             .try_into()
             .map(u64::from_le_bytes)
             .map_err(|_| Fatal::Corrupt {
-                what: format!("the row `{FOUNDER}` of the meta store is no id"),
+                what: format!("invalid id in the meta store row `{FOUNDER}`"),
             })?;
         Ok(Promise {
             meta,
@@ -79,7 +79,7 @@ impl Promise {
         let kept = self.meta.put(FOUNDER, to.to_le_bytes().to_vec()).await;
         match &kept {
             Ok(()) => self.to.set(to),
-            Err(error) => tracing::warn!("a promise cannot be kept: {error}"),
+            Err(error) => tracing::warn!("cannot persist bootstrap vote: {error}"),
         }
         self.is_changing.set(false);
         kept.is_ok()

@@ -42,15 +42,15 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
 async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, Error> {
     let told = cluster.who_is_at(address).await;
     let told =
-        told.ok_or_else(|| Error::new(format!("ERR no node answers at {}", address.peer())))?;
+        told.ok_or_else(|| Error::new(format!("ERR no node is reachable at {}", address.peer())))?;
     let (id, is_member) = (told.node_id, told.is_member);
     let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);
     let was_here = told.cluster_id != 0 && told.cluster_id == cluster.cluster_id.known();
     if is_member && !is_known && !was_here {
         return Err(Error::new(format!(
-            "ERR {address} belongs to another cluster, or is one of its own: start it on an empty directory with \
-             --join"
+            "ERR {address} belongs to another cluster, or is a single-node cluster: start it on an empty \
+             directory with --join"
         )));
     }
     Ok(told.at(address))
@@ -85,7 +85,7 @@ fn id_of(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
         }
     };
     let found = members.iter().find(is_named);
-    let unknown = || Error::new(format!("ERR {name} is no member of this cluster"));
+    let unknown = || Error::new(format!("ERR {name} is not a member of this cluster"));
     found.map(|state| state.member.id).ok_or_else(unknown)
 }
 
@@ -112,10 +112,10 @@ mod tests {
             ("10.0.0.2:6379", Ok(2)),
             ("10.0.0.2:6379@7777", Ok(2)),
             ("[::1]:7000", Ok(4)),
-            ("5", Err("ERR 5 is no member of this cluster")),
+            ("5", Err("ERR 5 is not a member of this cluster")),
             (
                 "10.0.0.2:6380",
-                Err("ERR 10.0.0.2:6380 is no member of this cluster"),
+                Err("ERR 10.0.0.2:6380 is not a member of this cluster"),
             ),
         ] {
             let id = id_of(&members, &name.parse().unwrap());

@@ -38,7 +38,7 @@ impl ClusterId {
         let kept = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
         let known = kept.try_into().map(u64::from_le_bytes);
         let known = known.map_err(|_| Fatal::Corrupt {
-            what: format!("the row `{CLUSTER_ID}` of the meta store is no id"),
+            what: format!("invalid id in the meta store row `{CLUSTER_ID}`"),
         })?;
         let state = group.state();
         // A cluster for which one was drawn and that did not begin has none.
@@ -94,7 +94,7 @@ impl ClusterId {
 
     async fn put(&self, id: u64) -> Result<(), Fatal> {
         let kept = self.meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await;
-        kept.map_err(|error| Fatal::Setup(format!("cannot keep the cluster's id: {error}")))
+        kept.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
     }
 }
 

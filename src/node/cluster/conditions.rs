@@ -23,8 +23,8 @@ pub enum Turn {
 /// How often something came again, for people.
 pub fn again(times: u32) -> String {
     match times {
-        1 => "once more".to_string(),
-        times => format!("{times} times more"),
+        1 => "1 more time".to_string(),
+        times => format!("{times} more times"),
     }
 }
 

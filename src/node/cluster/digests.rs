@@ -283,7 +283,7 @@ impl State {
     fn note(&mut self, agreed: Option<u64>, mismatch: Option<String>) {
         self.view.agreed_index = self.view.agreed_index.max(agreed);
         if let (None, Some(mismatch)) = (&self.view.mismatch, mismatch) {
-            tracing::error!("the members of this cluster do not hold the same: digests {mismatch}");
+            tracing::error!("replica divergence detected: digests {mismatch}");
             self.view.mismatch = Some(mismatch);
         }
     }

@@ -145,18 +145,16 @@ impl EventLog {
         let voters = format!("the cluster has {voters} voters");
         for (id, (address, votes)) in &now {
             match before.get(id) {
-                None if *votes => {
-                    self.tell(format!("{address} is a member now, with a vote: {voters}"))
-                }
-                None => self.tell(format!("{address} is a member now, without a vote")),
+                None if *votes => self.tell(format!("{address} joined as a voter: {voters}")),
+                None => self.tell(format!("{address} joined as a learner")),
                 Some((was_at, _)) if was_at != address => {
-                    self.tell(format!("{was_at} is at {address} now"));
+                    self.tell(format!("{was_at} changed its address to {address}"));
                 }
                 Some((_, voted)) if !voted && *votes => {
-                    self.tell(format!("{address} has a vote now: {voters}"));
+                    self.tell(format!("{address} was promoted to voter: {voters}"));
                 }
                 Some((_, voted)) if *voted && !votes => {
-                    self.tell(format!("{address} has no vote any more: {voters}"));
+                    self.tell(format!("{address} was demoted to learner: {voters}"));
                 }
                 Some(_) => {}
             }
@@ -183,14 +181,14 @@ impl EventLog {
                 let last = match &self.leader {
                     Some(last) if last.id != state.node_id => {
                         format!(
-                            ": {}, which led last, {}",
+                            ": the previous leader {} {}",
                             last.address,
                             silence(look, last.id)
                         )
                     }
                     _ => String::new(),
                 };
-                self.warn(format!("no leader is known: writes wait{last}"));
+                self.warn(format!("no leader: writes are blocked{last}"));
             }
             return;
         };
@@ -204,7 +202,9 @@ impl EventLog {
             if std::mem::take(&mut self.is_leaderless) {
                 let after = lasted(without_ms.unwrap_or(0));
                 let name = name(state, member.member.id);
-                self.tell(format!("{name} leads on, after {after} without a leader"));
+                self.tell(format!(
+                    "{name} is still the leader, after {after} without a leader"
+                ));
             }
             return;
         }
@@ -221,25 +221,25 @@ impl EventLog {
             .map(|last| self.why(look, &last, member.member.id));
         let name = name(state, member.member.id);
         let (term, why) = (state.term, why.unwrap_or_default());
-        self.tell(format!("{name} leads now, in term {term}{why}"));
+        self.tell(format!("leader elected: {name} in term {term}{why}"));
     }
 
     /// Why `last` leads no more.
     fn why(&self, look: &Look<'_>, last: &Leader, next: u64) -> String {
         if last.id == next {
-            return ": it was elected again".to_string();
+            return ", re-elected".to_string();
         }
         if last.id == look.state.node_id {
-            return ", in the place of this node".to_string();
+            return ", replacing this node".to_string();
         }
         let silent_ms = look.now_ms.saturating_sub(last.heard_ms);
         let why = match (look.is_connected)(last.id) {
             // Nobody is elected beside a leader that is heard.
-            true if silent_ms < self.lease_ms * 2 / 3 => "handed over".to_string(),
-            true => format!("was silent for {}", lasted(silent_ms)),
-            false => "has closed its connections".to_string(),
+            true if silent_ms < self.lease_ms * 2 / 3 => "transferred leadership".to_string(),
+            true => format!("did not respond for {}", lasted(silent_ms)),
+            false => "closed its connections".to_string(),
         };
-        format!(", in the place of {}, which {why}", last.address)
+        format!(", replacing {}, which {why}", last.address)
     }
 
     /// What only the leader knows.
@@ -279,22 +279,16 @@ impl EventLog {
             Some(Turn::Begins { untold }) => {
                 let voters = state.members.iter().filter(|one| one.is_voter);
                 let text = format!(
-                    "no majority of the {} voters can be reached: writes wait",
+                    "quorum lost: no majority of the {} voters is reachable; writes are blocked",
                     voters.count()
                 );
                 self.warn(text + &before(untold));
             }
             Some(Turn::Ends { after_ms }) => {
-                self.tell(format!(
-                    "a majority is there again, after {}",
-                    lasted(after_ms)
-                ));
+                self.tell(format!("quorum restored after {}", lasted(after_ms)));
             }
             Some(Turn::Repeated { times }) => {
-                self.warn(format!(
-                    "no majority could be reached, {} within a minute",
-                    again(times)
-                ));
+                self.warn(format!("quorum lost {} within a minute", again(times)));
             }
             None => {}
         }
@@ -306,16 +300,19 @@ impl EventLog {
             Some(Turn::Begins { untold }) => {
                 let why = silence(look, id);
                 self.warn(format!(
-                    "{address} cannot be reached: it {why}{}",
+                    "{address} is unreachable: it {why}{}",
                     before(untold)
                 ));
             }
             Some(Turn::Ends { after_ms }) => {
-                self.tell(format!("{address} is back, after {}", lasted(after_ms)));
+                self.tell(format!(
+                    "{address} is reachable again after {}",
+                    lasted(after_ms)
+                ));
             }
             Some(Turn::Repeated { times }) => {
                 self.warn(format!(
-                    "{address} could not be reached, {} within a minute",
+                    "{address} was unreachable {} within a minute",
                     again(times)
                 ));
             }
@@ -332,14 +329,11 @@ impl EventLog {
             Some(Turn::Begins { .. }) => {
                 let lacks = look.state.last_index.unwrap_or(0).saturating_sub(has);
                 self.tell(format!(
-                    "{address} is behind by {lacks} entries, and is catching up"
+                    "{address} is lagging by {lacks} entries and catching up"
                 ));
             }
             Some(Turn::Ends { after_ms }) if is_there => {
-                self.tell(format!(
-                    "{address} has caught up, after {}",
-                    lasted(after_ms)
-                ));
+                self.tell(format!("{address} caught up after {}", lasted(after_ms)));
             }
             _ => {}
         }
@@ -376,8 +370,8 @@ fn name(state: &State, id: u64) -> String {
 /// Why a member is not heard.
 fn silence(look: &Look<'_>, id: u64) -> &'static str {
     match (look.is_connected)(id) {
-        true => "is silent",
-        false => "has closed its connections, or the network has",
+        true => "is not responding",
+        false => "closed its connections, or the network dropped them",
     }
 }
 

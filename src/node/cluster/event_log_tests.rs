@@ -65,20 +65,20 @@ fn every_change_of_the_leader_is_told_with_its_reason() {
     let mut told = Told::new();
     assert_eq!(
         told.within(500, &state(Some(2), 4), &[]),
-        ["10.0.0.2:6379 leads now, in term 4"]
+        ["leader elected: 10.0.0.2:6379 in term 4"]
     );
     // A moment without one is no news.
     assert!(told.within(100, &state(None, 5), &[]).is_empty());
-    let text = "this node leads now, in term 5, in the place of 10.0.0.2:6379, which handed over";
+    let text = "leader elected: this node in term 5, replacing 10.0.0.2:6379, which transferred leadership";
     assert_eq!(told.within(500, &state(Some(1), 5), &[]), [text]);
-    let text = "10.0.0.3:6379 leads now, in term 6, in the place of this node";
+    let text = "leader elected: 10.0.0.3:6379 in term 6, replacing this node";
     assert_eq!(told.within(500, &state(Some(3), 6), &[]), [text]);
     assert!(told.within(800, &state(None, 6), &[3]).is_empty());
-    let text = "10.0.0.2:6379 leads now, in term 7, in the place of 10.0.0.3:6379, which has closed its connections";
+    let text = "leader elected: 10.0.0.2:6379 in term 7, replacing 10.0.0.3:6379, which closed its connections";
     assert_eq!(told.within(500, &state(Some(2), 7), &[3]), [text]);
-    let text = "no leader is known: writes wait: 10.0.0.2:6379, which led last, is silent";
+    let text = "no leader: writes are blocked: the previous leader 10.0.0.2:6379 is not responding";
     assert_eq!(told.within(5000, &state(None, 7), &[3]), [text]);
-    let text = "10.0.0.2:6379 leads on, after 5.0 s without a leader";
+    let text = "10.0.0.2:6379 is still the leader, after 5.0 s without a leader";
     assert_eq!(told.within(500, &state(Some(2), 7), &[3]), [text]);
 }
 
@@ -88,35 +88,33 @@ fn the_leader_tells_who_is_gone_and_who_is_behind() {
     let mut now = state(Some(1), 2);
     assert_eq!(
         told.within(2000, &now, &[]),
-        ["this node leads now, in term 2"]
+        ["leader elected: this node in term 2"]
     );
-    let text = "10.0.0.3:6379 cannot be reached: it has closed its connections, or the network has";
+    let text =
+        "10.0.0.3:6379 is unreachable: it closed its connections, or the network dropped them";
     assert_eq!(told.within(3000, &now, &[3]), [text]);
     assert_eq!(
         told.within(1000, &now, &[]),
-        ["10.0.0.3:6379 is back, after 3.0 s"]
+        ["10.0.0.3:6379 is reachable again after 3.0 s"]
     );
     now.last_index = Some(5000);
-    let text = "10.0.0.2:6379 is behind by 4900 entries, and is catching up";
+    let text = "10.0.0.2:6379 is lagging by 4900 entries and catching up";
     now.members[2].matched_index = Some(5000);
     assert_eq!(told.within(6000, &now, &[]), [text]);
     now.members[1].matched_index = Some(5000);
     let caught_up = told.within(1000, &now, &[]);
     assert!(
-        caught_up[0].starts_with("10.0.0.2:6379 has caught up, after "),
+        caught_up[0].starts_with("10.0.0.2:6379 caught up after "),
         "{caught_up:?}"
     );
     now.has_quorum = false;
     let lines = told.within(12_000, &now, &[]);
     assert_eq!(
         lines,
-        ["no majority of the 3 voters can be reached: writes wait"]
+        ["quorum lost: no majority of the 3 voters is reachable; writes are blocked"]
     );
     now.has_quorum = true;
-    assert_eq!(
-        told.within(1000, &now, &[]),
-        ["a majority is there again, after 12 s"]
-    );
+    assert_eq!(told.within(1000, &now, &[]), ["quorum restored after 12 s"]);
 }
 
 #[test]
@@ -134,18 +132,18 @@ fn members_come_and_go_by_their_addresses() {
     now.members[3].is_reachable = false;
     assert_eq!(
         told.within(200, &now, &[]),
-        ["10.0.0.4:6379 is a member now, without a vote"]
+        ["10.0.0.4:6379 joined as a learner"]
     );
     now.members[3].is_voter = true;
-    let text = "10.0.0.4:6379 has a vote now: the cluster has 4 voters";
+    let text = "10.0.0.4:6379 was promoted to voter: the cluster has 4 voters";
     assert_eq!(told.within(200, &now, &[]), [text]);
     now.members[3].member.address = "10.0.0.9:7000".into();
     assert_eq!(
         told.within(200, &now, &[]),
-        ["10.0.0.4:6379 is at 10.0.0.9:7000 now"]
+        ["10.0.0.4:6379 changed its address to 10.0.0.9:7000"]
     );
     now.members[3].is_voter = false;
-    let text = "10.0.0.9:7000 has no vote any more: the cluster has 3 voters";
+    let text = "10.0.0.9:7000 was demoted to learner: the cluster has 3 voters";
     assert_eq!(told.within(200, &now, &[]), [text]);
     now.members.pop();
     let text = "10.0.0.9:7000 was removed: the cluster has 3 voters";

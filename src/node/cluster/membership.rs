@@ -99,12 +99,12 @@ pub async fn identity(meta: &Meta) -> Result<u64, Fatal> {
     if let Some(bytes) = meta.get(NODE_ID) {
         let id = bytes.try_into().map(u64::from_le_bytes);
         return id.map_err(|_| Fatal::Corrupt {
-            what: format!("the row `{NODE_ID}` of the meta store is no id"),
+            what: format!("invalid id in the meta store row `{NODE_ID}`"),
         });
     }
     let id = draw_id();
     let kept = meta.put(NODE_ID, id.to_le_bytes().to_vec()).await;
-    kept.map_err(|error| Fatal::Setup(format!("cannot keep the node's id: {error}")))?;
+    kept.map_err(|error| Fatal::Setup(format!("cannot persist the node id: {error}")))?;
     Ok(id)
 }
 
@@ -155,22 +155,23 @@ pub async fn check_kind(
     let is_witness = config.is_witness();
     if let Some(beginning) = beginning {
         if is_witness && *beginning == Beginning::Alone {
-            let why = "a witness has no data to begin with: give it join or cluster-peers";
+            let why = "a witness cannot bootstrap a cluster alone: set join or cluster-peers";
             return Err(Fatal::Setup(why.to_string()));
         }
         let kept = meta.put(WITNESS, vec![is_witness.into()]).await;
-        return kept.map_err(|error| Fatal::Setup(format!("cannot keep what it is: {error}")));
+        return kept
+            .map_err(|error| Fatal::Setup(format!("cannot persist the witness flag: {error}")));
     }
     if was_witness(meta) == is_witness {
         return Ok(());
     }
     let was = if is_witness {
-        "a node with data"
+        "a data node"
     } else {
         "a witness"
     };
     Err(Fatal::Setup(format!(
-        "{} is that of {was}: start it as one, or give it an empty directory",
+        "{} belongs to {was}: start this node as one, or give it an empty directory",
         config.dir().display()
     )))
 }
@@ -190,11 +191,11 @@ pub async fn is_behind(meta: &Meta, may_have_lost: bool, config: &Config) -> Res
     let accepted = is_behind && config.votes_after_loss();
     if may_have_lost || accepted {
         let kept = meta.put(BEHIND, vec![u8::from(!accepted)]).await;
-        kept.map_err(|error| Fatal::Setup(format!("cannot keep that it is behind: {error}")))?;
+        kept.map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
     }
     if accepted {
         tracing::warn!(
-            "votes though acknowledged writes may be lost, as cluster-vote-after-loss says"
+            "voting although acknowledged writes may be lost, because cluster-vote-after-loss is set"
         );
     }
     Ok(is_behind && !accepted)
@@ -217,8 +218,7 @@ pub fn own_address(config: &Config) -> Result<Option<NodeAddress>, Fatal> {
     let peers = config.cluster_peers();
     if !peers.is_empty() && !peers.contains(&own) {
         return Err(Fatal::Setup(format!(
-            "this node is reached at {own} and cluster-peers does not name that: name it, or give \
-             the node's announce-address"
+            "this node's address {own} is not in cluster-peers: add it, or set announce-address"
         )));
     }
     Ok(Some(own))
@@ -296,7 +296,7 @@ impl Cluster {
             if *tries % TELL_EVERY == TELL_FIRST && !self.is_settled(beginning) {
                 let why = self.unheard.take();
                 let why = why.map_or_else(String::new, |why| format!(": {why}"));
-                tracing::info!("still waiting to become a member of the cluster{why}");
+                tracing::info!("still waiting to join the cluster{why}");
             }
             rt::sleep(ASK_EVERY).await;
         }
@@ -306,8 +306,8 @@ impl Cluster {
     /// leader.
     async fn vote_once_caught_up(self: Rc<Self>) {
         tracing::warn!(
-            "the machine stopped while acknowledged writes were not on disk: this node does not \
-             vote until it has caught up with a leader, or heard from every voter how far its log goes"
+            "the machine crashed before acknowledged writes were fsynced: this node does not vote until it has \
+             caught up with a leader, or every voter has reported its last log index"
         );
         let mut told = None;
         loop {
@@ -404,10 +404,10 @@ impl Cluster {
         match self.rpc.group.initialize(voters).await {
             Ok(()) => {
                 self.cluster_id.begun(drawn);
-                tracing::info!("a cluster of {} nodes begins", voters.len());
+                tracing::info!("bootstrapped a cluster of {} nodes", voters.len());
             }
             Err(error) => {
-                tracing::debug!("no cluster begins here: {error}");
+                tracing::debug!("bootstrap failed on this node: {error}");
                 // Whether it has begun is not known where the group failed at it.
                 if matches!(error, ChangeError::Invalid(_)) {
                     self.cluster_id.not_begun().await?;
@@ -446,7 +446,7 @@ impl Cluster {
                 return true;
             }
             if let Some(why) = rpc::text_of(&answer) {
-                tracing::info!("{to} does not take this node in yet: {why}");
+                tracing::info!("{to} has not accepted the join request yet: {why}");
             }
         }
         false
@@ -469,14 +469,17 @@ impl Cluster {
         let before = members.find(|member| member.address == node.address && member.id != node.id);
         if known.is_none() && !is_new {
             return Err(ChangeError::Invalid(format!(
-                "{0} has data and is no member: if it was removed, RAFT ADDPEER {0} takes it in again; else it \
-                 joins with an empty directory",
+                "{0} has data but is not a member: if it was removed, add it again with RAFT ADDPEER {0}; \
+                 otherwise join with an empty directory",
                 node.address
             )));
         }
         match before {
             Some(before) if known.is_none() => {
-                tracing::info!("{} has begun anew, without its data", node.address);
+                tracing::info!(
+                    "{} restarted without its data; replacing the old member",
+                    node.address
+                );
                 group.remove(before.id).await?;
             }
             Some(before) if !self.lives_there(&node).await => {
@@ -525,7 +528,7 @@ impl Cluster {
             rt::sleep(CHANGE_AGAIN).await;
         }
         Err(Error::fixed(
-            "TRYAGAIN the leader has changed, or another change of the cluster is under way",
+            "TRYAGAIN the leader has changed, or another membership change is in progress",
         ))
     }
 
@@ -549,7 +552,7 @@ impl Cluster {
         let answer = self.rpc.transport.call(&leader, request.freeze()).await;
         let answer = answer.map_err(|error| match error {
             CallError::NotSent(why) => {
-                refused(format!("CLUSTERDOWN the leader cannot be reached: {why}"))
+                refused(format!("CLUSTERDOWN the leader is unreachable: {why}"))
             }
             other => refused(format!("UNCERTAIN the leader did not answer: {other}")),
         })?;

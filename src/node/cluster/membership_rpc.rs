@@ -152,14 +152,14 @@ impl PeerHandler for Answering {
             Some(&ADMIT) => Box::pin(async move {
                 Ok(match candidate(&request) {
                     Some((node, is_new)) => cluster.admit(node, is_new).await,
-                    None => rpc::text("a call was cut"),
+                    None => rpc::text("truncated request"),
                 })
             }),
             Some(&PROMISE) => Box::pin(async move {
                 let founder = request.get(1..9).and_then(|id| id.try_into().ok());
                 Ok(match founder.map(u64::from_le_bytes) {
                     Some(founder) => cluster.promise(founder).await,
-                    None => rpc::text("a call was cut"),
+                    None => rpc::text("truncated request"),
                 })
             }),
             Some(&CHANGE) => Box::pin(async move {

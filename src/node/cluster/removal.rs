@@ -76,13 +76,13 @@ impl Cluster {
                 (Some([0]), _) => {
                     let own = &self.own.address;
                     return Some(format!(
-                        "this node was removed from its cluster, as {asked} says: RAFT ADDPEER {own} takes it in \
-                         again"
+                        "this node was removed from the cluster, according to {asked}: add it again with RAFT \
+                         ADDPEER {own}"
                     ));
                 }
                 (_, Some(why)) => {
                     return Some(format!(
-                        "{asked} {why}: to follow it, start this node with an empty directory and --join {asked}"
+                        "{asked} {why}: to join it, start this node with an empty directory and --join {asked}"
                     ));
                 }
                 _ => {}
@@ -109,8 +109,9 @@ impl Cluster {
         let (end, witness) = of_witness.filter(|(end, _)| Some(*end) > of_others)?;
         let known = of_others.map_or(0, |end| end.index);
         Some(format!(
-            "nobody who is there can lead: the witness {witness} knows of entries up to {}, and they have those up \
-             to {known}. The rest is on a node that is away; if it is lost for good, see --cluster-recover",
+            "no reachable node can be elected: the witness {witness} has seen entries up to {}, but the \
+             reachable data nodes only up to {known}. The rest is on an unreachable node; if that is \
+             permanently lost, see --cluster-recover",
             end.index
         ))
     }
@@ -119,7 +120,7 @@ impl Cluster {
     pub(super) fn belongs(&self, request: &[u8]) -> Bytes {
         let mut numbers = request.get(1..).unwrap_or_default();
         let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {
-            return rpc::text("takes another question");
+            return rpc::text("cannot parse the membership query");
         };
         let (group, own) = (&self.rpc.group, self.cluster_id.known());
         let state = group.state();

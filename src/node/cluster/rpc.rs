@@ -160,11 +160,11 @@ impl Rpc {
                 _ => Forwarded::Unknown,
             },
             Err(CallError::NotSent(why)) => {
-                tracing::debug!("a batch could not be sent to the leader: {why}");
+                tracing::debug!("cannot forward a batch to the leader: {why}");
                 Forwarded::Refused
             }
             Err(error) => {
-                tracing::debug!("the leader did not answer for a batch: {error}");
+                tracing::debug!("no reply from the leader to a forwarded batch: {error}");
                 Forwarded::Unknown
             }
         }
@@ -195,9 +195,7 @@ impl Rpc {
             return answer_now(not_leader(None));
         }
         let Some(served) = self.sequencer.take_guests(request) else {
-            return answer_now(text(
-                "clients of another node ask for what cannot be served",
-            ));
+            return answer_now(text("cannot serve this proxied request"));
         };
         Box::pin(async move {
             match served.await {
@@ -303,7 +301,7 @@ impl Rpc {
                 let answered = self.digests.answer(&request[1..], &mut answer);
                 answer_now(match answered {
                     Some(()) => answer.freeze(),
-                    None => text("this version takes other digests"),
+                    None => text("unsupported digest version"),
                 })
             }
             Some(&COPIES) => Box::pin(self.copies.clone().answer(request.clone())),
@@ -311,20 +309,20 @@ impl Rpc {
             Some(&PUBLISHED) => self.relay.take_published(request.slice(1..)),
             Some(&AUDIENCE) => {
                 let answer = self.relay.take_question(&request[1..]);
-                answer.unwrap_or_else(|| answer_now(text("a call was cut")))
+                answer.unwrap_or_else(|| answer_now(text("truncated request")))
             }
             Some(&GAP) => {
                 let answer = self.relay.take_gap(&request[1..]);
-                answer_now(answer.unwrap_or_else(|| text("a call was cut")))
+                answer_now(answer.unwrap_or_else(|| text("truncated request")))
             }
             Some(&AFTER_SCRIPT) => {
                 let answer = self.relay.after_script(&request[1..]);
-                answer.unwrap_or_else(|| answer_now(text("a call was cut")))
+                answer.unwrap_or_else(|| answer_now(text("truncated request")))
             }
             Some(&EVENTUAL) => self.eventual.clone().serve(from, request.slice(1..)),
             Some(&WHO_IS_THERE) => answer_now(self.who_is_there()),
             Some(&TOUCHED) => answer_now(self.take_touches(request.slice(1..))),
-            _ => answer_now(text("this version does not know that call")),
+            _ => answer_now(text("request type not supported by this version")),
         }
     }
 
@@ -332,14 +330,14 @@ impl Rpc {
         let head = request.get(1..FORWARD_BYTES);
         let term = head.and_then(|head| head.first_chunk::<8>());
         let (Some(head), Some(term)) = (head, term) else {
-            return answer_now(text("a call was cut"));
+            return answer_now(text("truncated request"));
         };
         let (sync, term) = (head[8] & SYNC != 0, u64::from_le_bytes(*term));
         let all = head[8] & ALL != 0;
         let batches = request.slice(FORWARD_BYTES..);
         let parts = match entry::parts(&batches) {
             Some(parts) if !parts.is_empty() => parts,
-            _ => return answer_now(text("batches were cut")),
+            _ => return answer_now(text("truncated batches")),
         };
         if !self.group.standing().leads {
             return answer_now(Bytes::from_static(&[NOT_LEADER]));

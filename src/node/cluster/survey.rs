@@ -45,13 +45,15 @@ async fn ask(
     id: u64,
     address: &NodeAddress,
 ) -> Result<Result<Option<Position>, String>, CallError> {
-    let garbled = || CallError::Refused("it answers something else".to_string());
+    let garbled = || CallError::Refused("unexpected reply".to_string());
     let hello = transport
         .call(address, Bytes::from_static(&[HELLO]))
         .await?;
     let told = membership_rpc::introduction(&hello).ok_or_else(garbled)?;
     if told.node_id != id {
-        return Ok(Err("a node that has begun anew is there".to_string()));
+        return Ok(Err(
+            "a different node, started without data, has this address".to_string(),
+        ));
     }
     let end = transport.call(address, Bytes::from_static(&[LOG_END]));
     let end = end.await?;

@@ -152,7 +152,7 @@ impl FromStr for MemberName {
         if let Ok(id) = text.parse() {
             return Ok(MemberName::Id(id));
         }
-        let no_member = |_| format!("'{text}' names no member: write its id or host:port");
+        let no_member = |_| format!("invalid member '{text}': expected a node id or host:port");
         text.parse().map(MemberName::Address).map_err(no_member)
     }
 }
@@ -265,13 +265,13 @@ mod tests {
         for (text, why) in [
             (
                 "ADDPEER here",
-                "'here' is no node address: write host:port or host:port@peerport",
+                "invalid node address 'here': expected host:port or host:port@peerport",
             ),
             ("ADDPEER a:1 VOTER", "syntax error"),
             ("REMOVEPEER", "syntax error"),
             (
                 "REMOVEPEER x",
-                "'x' names no member: write its id or host:port",
+                "invalid member 'x': expected a node id or host:port",
             ),
             ("TRANSFER 1 2", "syntax error"),
             ("", "syntax error"),

@@ -130,7 +130,7 @@ where
                 let run = std::panic::AssertUnwindSafe(|| start.run(mesh, &*front));
                 let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
                     Err(Fatal::Setup(format!(
-                        "core {core} died of a defect: the node stops"
+                        "core {core} panicked: stopping the node"
                     )))
                 });
                 // The node is gone when nobody listens.
@@ -183,7 +183,8 @@ fn spawn_load(
         let sink = |shard: usize| {
             let sender: Sender<Vec<u8>> = senders[shard].clone();
             move |chunk| {
-                let gone = |_| Fatal::Setup("a core ended while the checkpoint was loaded".into());
+                let gone =
+                    |_| Fatal::Setup("a core exited while the checkpoint was loading".into());
                 sender.send(chunk).map_err(gone)
             }
         };
@@ -298,7 +299,7 @@ impl CoreStart {
             None => None,
             Some(store) => Some(store.recv().unwrap_or_else(|_| {
                 Err(Fatal::Setup(
-                    "the thread that loads the checkpoint died".to_string(),
+                    "the checkpoint loader thread panicked".to_string(),
                 ))
             })?),
         };
@@ -360,7 +361,7 @@ impl CoreStart {
             ring.drive(let_go(state_machine)).await;
         }
         Ring::forget_current();
-        ran.map_err(|error| Fatal::Setup(format!("the kernel gave up the ring: {error}")))?;
+        ran.map_err(|error| Fatal::Setup(format!("io_uring failed: {error}")))?;
         fault.map_or(Ok(()), Err)
     }
 }

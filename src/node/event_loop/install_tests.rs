@@ -436,7 +436,7 @@ fn a_checkpoint_of_the_nodes_own_gives_way() {
             (own.map(drop).map_err(|error| error.to_string()), next)
         })
     });
-    assert!(own.unwrap_err().contains("given up"));
+    assert!(own.unwrap_err().contains("aborted"));
     assert_eq!(next.position, position);
     assert_eq!(running.digest(), digest);
     running.stop().unwrap();

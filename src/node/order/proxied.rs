@@ -179,7 +179,7 @@ impl Sequencer {
 }
 
 static TOO_LARGE: Error =
-    Error::fixed("UNCERTAIN the replies together are too large for a node that does not serve");
+    Error::fixed("UNCERTAIN the combined replies are too large to be proxied by this node");
 
 fn encoded(error: &Error) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -84,7 +84,7 @@ impl CatalogKeeper {
         let change = asked.as_ref()?.reset(catalog);
         match change {
             Some(_) => tracing::warn!(
-                "reset-default-user: the default user gets back all rights, in the whole cluster"
+                "reset-default-user: restoring all permissions of the default user, cluster-wide"
             ),
             None => *asked = None,
         }
@@ -124,15 +124,15 @@ impl CatalogKeeper {
     fn forget_lines(&self, catalog: &Catalog) {
         for (name, text) in self.differing(catalog) {
             tracing::warn!(
-                "{name} is not {text}, as this node's settings say: it belongs to the whole \
-                 cluster, and CONFIG SET changes it"
+                "ignoring \"{name} {text}\" in this node's configuration: the cluster-wide value wins; use \
+                 CONFIG SET"
             );
         }
         self.lines.borrow_mut().clear();
         if self.users_asked(catalog).is_some() {
             tracing::warn!(
-                "the users are not those of this node's settings: they belong to the whole cluster, and \
-                 ACL SETUSER, ACL LOAD and CONFIG SET requirepass change them"
+                "ignoring the users in this node's configuration: the cluster-wide users win; use ACL SETUSER, \
+                 ACL LOAD or CONFIG SET requirepass"
             );
         }
         self.users.take();
@@ -172,7 +172,7 @@ impl Raft {
         if feed_writer.version.replace(version) == version {
             return;
         }
-        tracing::info!("the cluster speaks version {version}");
+        tracing::info!("cluster version is {version}");
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
         }
@@ -182,7 +182,7 @@ impl Raft {
             rt::spawn(async move {
                 let raise = move || directory::raise(&directory, version);
                 if let Err(error) = rt::file::blocking(raise).await {
-                    tracing::error!("cannot note the cluster's version in the directory: {error}");
+                    tracing::error!("cannot persist the cluster version: {error}");
                 }
             });
         }

@@ -102,7 +102,7 @@ fn tell(group: &Group, last: u64, told: &mut Option<Instant>) {
     if told.is_none_or(|at| at.elapsed() > TOLD_EVERY) {
         *told = Some(Instant::now());
         let applied = group.applied_index().unwrap_or(0);
-        tracing::info!("catching up: entry {applied} of {last} of the log is applied");
+        tracing::info!("catching up: applied log entry {applied} of {last}");
     }
 }
 
@@ -158,7 +158,7 @@ impl Raft {
         rt::spawn(async move {
             match group.transfer(None).await {
                 Ok(leader) if lacks_room => {
-                    tracing::info!("{} leads, whose disk has room", leader.address);
+                    tracing::info!("disk full: leadership transferred to {}", leader.address);
                 }
                 Ok(leader) => tracing::info!("leadership transferred to {}", leader.address),
                 Err(why) => tracing::debug!("leadership transfer failed: {why}"),
@@ -176,7 +176,9 @@ impl Raft {
             let (rpc, is_behind) = (cluster.rpc.clone(), self.condition.is_behind.clone());
             rt::spawn(async move {
                 if catch_up(rpc, is_behind, None).await {
-                    tracing::info!("this node has caught up, and serves its clients itself again");
+                    tracing::info!(
+                        "this node has caught up and stopped proxying its clients to the leader"
+                    );
                 }
             });
         }

@@ -114,7 +114,7 @@ impl Incoming {
 }
 
 fn refused() -> io::Error {
-    let why = "a checkpoint of another node is being received";
+    let why = "receiving a checkpoint from another node";
     io::Error::new(io::ErrorKind::WouldBlock, why)
 }
 
@@ -252,7 +252,7 @@ impl StateMachine {
         self.note_installed(meta.position.index);
         tracing::info!(
             index = meta.position.index,
-            "the state was replaced by another node's checkpoint"
+            "installed a checkpoint from another node"
         );
         Ok(())
     }

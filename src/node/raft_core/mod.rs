@@ -293,7 +293,7 @@ impl Raft {
                 };
                 let behind = log.last().is_some_and(|last| last.index > log.synced());
                 if behind && let Err(error) = log.sync().await {
-                    tracing::error!("the log cannot be synced: {error}");
+                    tracing::error!("log fsync failed: {error}");
                     return;
                 }
             }

@@ -75,7 +75,7 @@ pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
 fn nothing_here(config: &Config) -> Fatal {
     let directory = config.dir().display();
     Fatal::Setup(format!(
-        "{directory} has no data of a cluster: give the --dir of the node that has most"
+        "{directory} contains no cluster data: pass the --dir of the most up-to-date node"
     ))
 }
 
@@ -89,11 +89,10 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
     } = kept;
     check_remembered(&meta, &*log, &store, config.dir())?;
     if membership::was_witness(&meta) {
-        let why =
-            "a witness has no data to recover a cluster from: do that on a node that has some";
+        let why = "cannot recover a cluster from a witness, which stores no data: use a data node";
         return Err(Fatal::Setup(why.to_string()));
     }
-    let failed = |error: io::Error| Fatal::Setup(format!("the cluster is not recovered: {error}"));
+    let failed = |error: io::Error| Fatal::Setup(format!("cluster recovery failed: {error}"));
     let newest = store.newest().map(|meta| CheckpointMeta {
         position: Position {
             term: meta.origin.term,
@@ -107,7 +106,7 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
         return Err(nothing_here(config));
     };
     let address = membership::own_address(config)?;
-    let address = address.ok_or_else(|| Fatal::Setup("this node has no port for others".into()))?;
+    let address = address.ok_or_else(|| Fatal::Setup("this node has no peer port".into()))?;
     let own = Member {
         id: membership::identity(&meta).await?,
         address: address.to_string(),
@@ -120,11 +119,10 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
         log.close().await.map_err(failed)?;
         return Ok(format!(
             "{found}\n\n\
-             Whatever the others had acknowledged and this node has not got will be lost, and nobody can tell how \
-             much that is. If one of the others, or its disk, can be brought back, do that instead: nothing is lost \
-             then.\n\
-             Nothing was changed. To begin a new cluster from what this node has, give the same line again with \
-             --yes behind --cluster-recover."
+             Acknowledged writes that this node lacks will be lost, and their number is unknown. If another \
+             node or its disk can be restored, do that instead: it loses nothing.\n\
+             Nothing was changed. To force a new cluster from this node's data, repeat the command with --yes \
+             after --cluster-recover."
         ));
     }
     let member = Member {
@@ -141,10 +139,10 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
     log.close().await.map_err(failed)?;
     Ok(format!(
         "{found}\n\n\
-         This node is a cluster of its own now. Start it as always. Then start the others with --join {address}, \
-         or with the line that began the cluster, each with an empty directory.\n\
-         Delete what is left of the old nodes' data: started again, a majority of them would go on as the old \
-         cluster."
+         This node is now a single-node cluster. Start it normally. Then start the others, each with an empty \
+         directory, with --join {address} or with the original bootstrap options.\n\
+         Delete the old nodes' remaining data: if restarted, a majority of them would continue as the old \
+         cluster (split brain)."
     ))
 }
 
@@ -205,13 +203,13 @@ impl Found {
     fn refuse(&self) -> Result<(), Fatal> {
         if self.others.is_empty() {
             return Err(Fatal::Setup(format!(
-                "{self}\n\nThis node is a cluster of its own already: start it as always."
+                "{self}\n\nThis node is already a single-node cluster: start it normally."
             )));
         }
         if self.has_quorum {
             return Err(Fatal::Setup(format!(
-                "{self}\n\nWith this node that is a majority: start it as always, and they elect a leader. \
-                 Nothing was changed."
+                "{self}\n\nTogether with this node they form a quorum: start it normally, and they elect a \
+                 leader. Nothing was changed."
             )));
         }
         let has_more = |(member, answer): &&(Member, Result<Option<Position>, String>)| {
@@ -220,7 +218,7 @@ impl Found {
         match self.others.iter().find(has_more) {
             None => Ok(()),
             Some((other, _)) => Err(Fatal::Setup(format!(
-                "{self}\n\n{} has more than this node: recover the cluster there. Nothing was changed.",
+                "{self}\n\n{} is more up to date than this node: recover the cluster there. Nothing was changed.",
                 other.address
             ))),
         }
@@ -246,18 +244,19 @@ impl std::fmt::Display for Found {
                 Ok(Some(Position { term, index, .. })) => {
                     write!(
                         f,
-                        "answers: its log goes up to entry {index} of term {term}."
+                        "is reachable: its log ends at entry {index} of term {term}."
                     )?;
                 }
-                Ok(None) => f.write_str("answers: its log is empty.")?,
-                Err(why) => write!(f, "does not answer: {why}")?,
+                Ok(None) => f.write_str("is reachable: its log is empty.")?,
+                Err(why) => write!(f, "is unreachable: {why}")?,
             }
         }
         if let Some(Position { index, .. }) = self.unfilled() {
             let lost = index.saturating_sub(self.end.index);
             write!(
                 f,
-                "\nNobody who answers has the last {lost} entries of which the witness knows: none of them can lead."
+                "\nNo reachable node has the last {lost} entries that the witness has seen: none of them can be \
+                 elected."
             )?;
         }
         Ok(())

@@ -72,23 +72,23 @@ impl StallDetector {
             .follow(Trouble::Starved, is_starved, now.at_ms)
         {
             Some(Turn::Begins { .. }) => Some(format!(
-                "this machine is short of CPU: this node waited {waited_ms} ms for its turn. Others take a leader \
-                 for lost that is silent for {election_ms} ms: give the node more CPU, or raise \
+                "CPU starvation: this node waited {waited_ms} ms to be scheduled. Followers start an election \
+                 after {election_ms} ms without a heartbeat: give the node more CPU, or raise \
                  cluster-election-ms on every node"
             )),
             Some(Turn::Repeated { times }) => Some(format!(
-                "this machine is short of CPU: this node had to wait for its turn {} within a minute",
+                "CPU starvation: this node waited to be scheduled {} within a minute",
                 again(times)
             )),
             _ => None,
         };
         let halted = match self.troubles.follow(Trouble::Halted, is_halted, now.at_ms) {
             Some(Turn::Begins { .. }) => Some(format!(
-                "this node stood still for {}: its process or its machine was halted, or a disk did not answer",
+                "this node stalled for {}: its process or machine was paused, or a disk did not respond",
                 lasted(passed_ms)
             )),
             Some(Turn::Repeated { times }) => Some(format!(
-                "this node stood still {} within a minute",
+                "this node stalled {} within a minute",
                 again(times)
             )),
             _ => None,
@@ -134,16 +134,16 @@ mod tests {
         assert_eq!(after(3000, 2990, 10), "");
         let starved = after(250, 40, 200);
         assert!(
-            starved.contains("short of CPU") && starved.contains("200 ms for its turn"),
+            starved.contains("CPU starvation") && starved.contains("200 ms to be scheduled"),
             "{starved}"
         );
         assert!(starved.contains("cluster-election-ms"), "{starved}");
         assert_eq!(after(100, 1, 0), "");
         assert_eq!(after(250, 40, 200), "");
         assert_eq!(after(100, 1, 0), "");
-        assert!(after(60_000, 59_000, 0).contains("once more"));
+        assert!(after(60_000, 59_000, 0).contains("1 more time"));
         let halted = after(12_000, 1, 1);
-        assert!(halted.contains("stood still for 12 s"), "{halted}");
+        assert!(halted.contains("stalled for 12 s"), "{halted}");
     }
 
     #[test]

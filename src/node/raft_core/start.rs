@@ -63,13 +63,13 @@ fn check_joined(
     let directory = directory.display();
     let what = if purged_index > checkpoint_index {
         format!(
-            "the log begins behind index {purged_index} and the newest checkpoint ends at \
-             {checkpoint_index}: what lay between is missing; restore {directory} from a backup"
+            "the log starts after index {purged_index}, but the newest checkpoint ends at {checkpoint_index}: \
+             the entries between are missing; restore {directory} from a backup"
         )
     } else if log_index < checkpoint_index && !may_be_shorter {
         format!(
-            "the newest checkpoint ends at index {checkpoint_index} and the log at {log_index}: \
-             files of the log are missing; put them back, or restore {directory} from a backup"
+            "the newest checkpoint ends at index {checkpoint_index}, but the log at {log_index}: log files are \
+             missing; put them back, or restore {directory} from a backup"
         )
     } else {
         return Ok(());
@@ -294,7 +294,7 @@ fn timed(log: Rc<dyn Log>, clockwork: Rc<Clockwork>) -> Rc<dyn Log> {
 /// The loss that the log told of is kept elsewhere by now.
 pub(super) fn keep_no_longer(log: &dyn Log) -> Result<(), Fatal> {
     let marked = log.loss_kept();
-    marked.map_err(|error| Fatal::Setup(format!("cannot write the log's mark: {error}")))
+    marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
 }
 
 fn group_options(config: &Config, own: &Member, begins_alone: bool) -> GroupOptions {
@@ -380,7 +380,7 @@ fn recovery(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
         let replayed = pin!(waiting.wait_leader_and_recovered());
         match select(replayed, pin!(degraded::tell_replay(&waiting))).await {
             Either::Left((Ok(()), _)) => flag.set(true),
-            Either::Left((Err(why), _)) => tracing::error!("the group did not come up: {why}"),
+            Either::Left((Err(why), _)) => tracing::error!("the Raft group failed to start: {why}"),
             Either::Right(((), _)) => {}
         }
         waker.notify();
@@ -399,7 +399,7 @@ pub async fn stop_raft(
     }
     log.close()
         .await
-        .map_err(|error| Fatal::Setup(format!("the log did not close: {error}")))
+        .map_err(|error| Fatal::Setup(format!("cannot close the log: {error}")))
 }
 
 /// How long tasks that hold the store of checkpoints may take to end once the group has stopped.
@@ -411,7 +411,7 @@ pub async fn let_go(state_machine: Weak<StateMachine>) {
     let begun = Instant::now();
     while state_machine.strong_count() > 0 {
         if begun.elapsed() > LET_GO_WITHIN {
-            tracing::warn!("the node has stopped and something still holds its checkpoints");
+            tracing::warn!("the checkpoint store is still in use after shutdown");
             return;
         }
         rt::sleep(Duration::from_millis(2)).await;

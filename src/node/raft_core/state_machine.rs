@@ -141,7 +141,7 @@ impl StateMachine {
             && let Some(ended) = capturing.take()
         {
             let result = match (ended.writer, ended.failed) {
-                (None, _) => Err("it was given up for another node's".to_string()),
+                (None, _) => Err("aborted to install a checkpoint from another node".to_string()),
                 (Some(_), Some(why)) => Err(why),
                 (Some(writer), None) => Ok(writer),
             };
@@ -326,7 +326,7 @@ impl Applier for StateMachine {
     ) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
         Box::pin(async move {
             let Some(mut writing) = Writing::begin(self) else {
-                let why = "a checkpoint is being written already";
+                let why = "a checkpoint is already in progress";
                 return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
             };
             let began_ms = clock::now_ms();
@@ -350,7 +350,9 @@ impl Applier for StateMachine {
                         newest.map_or([0; 2], |newest| [newest.written_bytes(), newest.bytes()]);
                     tracing::info!(index, took_ms, written_bytes, bytes, "checkpoint complete");
                 }
-                Err(error) => tracing::error!("checkpoint failed, the one before stands: {error}"),
+                Err(error) => {
+                    tracing::error!("checkpoint failed; keeping the previous one: {error}")
+                }
             }
             result
         })

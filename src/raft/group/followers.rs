@@ -69,7 +69,7 @@ impl Group {
         match self.watch_until(Instant::now() + lease, quorum).await? {
             Some(()) => Ok(()),
             None => Err(ChangeError::Late(format!(
-                "of the {} voters that there would be, only {reached} can be reached",
+                "only {reached} of the resulting {} voters are reachable",
                 voters.len()
             ))),
         }

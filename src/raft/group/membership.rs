@@ -61,7 +61,7 @@ pub fn refuse_witnesses(voters: &[Member]) -> Option<String> {
     let others = voters.len() - witnesses;
     (witnesses > others).then(|| {
         format!(
-            "of {} voters, {witnesses} would be witnesses, without data",
+            "of {} voters, {witnesses} would be witnesses, which store no data",
             voters.len()
         )
     })
@@ -82,10 +82,10 @@ impl Group {
         match self.raft.initialize(nodes).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
-                invalid("this node belongs to a group already")
+                invalid("this node already belongs to a Raft group")
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                invalid("this node is not among the first voters")
+                invalid("this node is not among the initial voters")
             }
             Err(RaftError::Fatal(fatal)) => Err(self.explain(&fatal).into()),
         }
@@ -128,7 +128,7 @@ impl Group {
     ) -> Result<(), ChangeError> {
         self.refuse_elsewhere()?;
         if self.members_now().get_node(&id).is_none() {
-            return invalid(format!("node {id} is no member"));
+            return invalid(format!("node {id} is not a member"));
         }
         // Others may change the membership while this one waits.
         self.wait_caught_up(id, patience).await?;
@@ -180,14 +180,17 @@ impl Group {
         let _changing = self.begin_change().await?;
         let members = self.members_now();
         let Some(known) = members.get_node(&member.id) else {
-            return invalid(format!("node {} is no member", member.id));
+            return invalid(format!("node {} is not a member", member.id));
         };
         let node = Node::from(&member);
         if *known == node {
             return Ok(());
         }
         if known.is_witness != member.is_witness {
-            return invalid(format!("node {} is known as what it is not", member.id));
+            return invalid(format!(
+                "node {} cannot change between witness and data node",
+                member.id
+            ));
         }
         let mut changed = BTreeMap::from([(member.id, node)]);
         let other = at_address(&members, &member);
@@ -205,7 +208,7 @@ impl Group {
     /// failure may have left.
     pub(super) async fn begin_change(&self) -> Result<Changing, ChangeError> {
         self.refuse_elsewhere()?;
-        let busy = Unavailable::Busy("another change of membership is under way");
+        let busy = Unavailable::Busy("another membership change is in progress");
         let changing = self.vote_state.begin_change().ok_or(busy)?;
         if self.members_now().get_joint_config().len() > 1 {
             self.complete_joint().await?;
@@ -232,7 +235,7 @@ impl Group {
     async fn take_vote(&self, id: u64, changing: &Changing) -> Result<(), ChangeError> {
         let members = self.members_now();
         if members.get_node(&id).is_none() {
-            return invalid(format!("node {id} is no member"));
+            return invalid(format!("node {id} is not a member"));
         }
         if !members.voter_ids().any(|voter| voter == id) {
             return Ok(());
@@ -280,7 +283,7 @@ fn refused(error: &ClientWriteError<Types>) -> ChangeError {
         ClientWriteError::ForwardToLeader(forward) => types::not_leader(forward).into(),
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain.into(),
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-            Unavailable::Busy("another change of membership is under way").into()
+            Unavailable::Busy("another membership change is in progress").into()
         }
         other => ChangeError::Invalid(other.to_string()),
     }

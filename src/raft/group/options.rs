@@ -94,9 +94,9 @@ impl GroupOptions {
             state_machine_channel_size: Some(STATE_MACHINE_QUEUED_MAX),
             ..Config::default()
         };
-        let config = config
-            .validate()
-            .map_err(|error| Fatal::Setup(format!("heartbeat and election times: {error}")))?;
+        let config = config.validate().map_err(|error| {
+            Fatal::Setup(format!("invalid heartbeat or election timeout: {error}"))
+        })?;
         Ok(Arc::new(config))
     }
 

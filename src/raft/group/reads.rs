@@ -102,7 +102,7 @@ impl Group {
             let applied = now.last_applied.map(|id| id.index);
             (applied >= Some(index)).then_some(())
         };
-        let behind = Unavailable::Busy("this node has not caught up in time");
+        let behind = Unavailable::Busy("timed out waiting for this node to catch up");
         self.watch_until(deadline, applied).await?.ok_or(behind)
     }
 

@@ -110,7 +110,7 @@ impl Group {
         if may {
             return self.reject_if_stuck();
         }
-        Err(io::Error::other("this node does not vote at present"))
+        Err(io::Error::other("this node is not voting at present"))
     }
 
     /// A leader was obeyed, as by [`answer_append`](Group::answer_append): for who asks the core

@@ -48,7 +48,7 @@ impl Group {
         let empty = refuse_holes(&*log, &*applier)?;
         if empty && !options.first_voters.is_empty() {
             if store.vote().is_some() {
-                let what = "the log is empty though this node has voted: its log was lost".into();
+                let what = "the log is empty although this node has voted: its log was lost".into();
                 return Err(Fatal::Corrupt { what });
             }
             let first = Position::default();
@@ -74,7 +74,7 @@ impl Group {
         let raft = Raft::new(options.node_id, config, network, store, machine).await;
         let raft = raft.map_err(|fatal| match fatal {
             RaftFatal::StorageError(error) => corrupt("the log", &error),
-            other => Fatal::Setup(format!("raft does not start: {other}")),
+            other => Fatal::Setup(format!("cannot start raft: {other}")),
         })?;
         vote_state.in_sync.begin(raft.metrics(), log.clone());
         let group = Group {
@@ -130,8 +130,8 @@ fn refuse_holes(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     let purged = log.purged();
     if purged > checkpoint {
         let what = format!(
-            "the log begins behind {purged:?} but the newest checkpoint ends at {checkpoint:?}: \
-             the entries between are gone"
+            "the log starts after {purged:?}, but the newest checkpoint ends at {checkpoint:?}: the entries \
+             between are missing"
         );
         return Err(Fatal::Corrupt { what });
     }

@@ -42,7 +42,7 @@ impl Group {
         let leader = self.hand_over(to, &changing).await?;
         match to {
             Some(to) if to != leader.id => {
-                let why = format!("node {} leads now, and not node {to}", leader.id);
+                let why = format!("node {} became leader instead of node {to}", leader.id);
                 Err(ChangeError::Late(why))
             }
             _ => Ok(leader),
@@ -70,7 +70,7 @@ impl Group {
         };
         let deadline = Instant::now() + self.vote_state.handover;
         if self.watch_until(deadline, complete).await?.is_none() {
-            let why = format!("node {to} does not keep up with the log");
+            let why = format!("node {to} is lagging");
             return Err(ChangeError::Late(why));
         }
         self.vote_state.gave_up_lease_in.set(self.standing().term);
@@ -86,7 +86,7 @@ impl Group {
                 return Ok(leader);
             }
         }
-        let why = format!("node {to} has not taken over yet");
+        let why = format!("node {to} has not become leader yet");
         Err(ChangeError::Late(why))
     }
 
@@ -113,12 +113,12 @@ impl Group {
         let is_witness = |id: &u64| members.get_node(id).is_some_and(|node| node.is_witness);
         let mut voters: Vec<u64> = members.voter_ids().collect();
         match to {
-            Some(to) if to == me => return invalid("this node leads already"),
-            Some(to) if !voters.contains(&to) => return invalid(format!("node {to} is no voter")),
+            Some(to) if to == me => return invalid("this node is already the leader"),
+            Some(to) if !voters.contains(&to) => {
+                return invalid(format!("node {to} is not a voter"));
+            }
             Some(to) if is_witness(&to) => {
-                return invalid(format!(
-                    "node {to} is a witness: it has no data to lead with"
-                ));
+                return invalid(format!("node {to} is a witness and cannot be leader"));
             }
             _ => {}
         }
@@ -135,10 +135,10 @@ impl Group {
             }
             if Instant::now() >= deadline || !self.is_leader() {
                 let why = match (to, reachable.is_empty()) {
-                    (Some(to), true) => format!("node {to} cannot be reached"),
-                    (Some(to), false) => format!("node {to} does not take over at present"),
-                    (None, true) => "no other voter can be reached".to_string(),
-                    (None, false) => "no other voter takes over at present".to_string(),
+                    (Some(to), true) => format!("node {to} is unreachable"),
+                    (Some(to), false) => format!("node {to} cannot accept leadership at present"),
+                    (None, true) => "no other voter is reachable".to_string(),
+                    (None, false) => "no other voter can accept leadership at present".to_string(),
                 };
                 return Err(ChangeError::Late(why));
             }
@@ -182,11 +182,18 @@ impl Group {
         while self.is_leader() && !self.is_sole_voter() && self.has_quorum() {
             match Glommio::by(deadline, self.transfer(None)).await {
                 Ok(Ok(leader)) => {
-                    return tracing::info!("{} leads in place of this node", leader.address);
+                    return tracing::info!(
+                        "leadership transferred to {} for shutdown",
+                        leader.address
+                    );
                 }
                 Ok(Err(ChangeError::Unavailable(Unavailable::Busy(_)))) => {}
-                Ok(Err(why)) => return tracing::info!("this node stops while it leads: {why}"),
-                Err(_elapsed) => return tracing::info!("this node stops while it leads"),
+                Ok(Err(why)) => {
+                    return tracing::info!("shutting down without a leadership transfer: {why}");
+                }
+                Err(_elapsed) => {
+                    return tracing::info!("shutting down without a leadership transfer");
+                }
             }
             if self
                 .rest_until(Instant::now() + self.lease() / 16)

@@ -58,7 +58,7 @@ impl Group {
         let group = self.clone();
         drop(Glommio::spawn(async move {
             if let Err(error) = group.complete_joint().await {
-                tracing::warn!("a change of membership is not complete yet: {error}");
+                tracing::warn!("membership change not yet complete: {error}");
             }
             drop(changing);
         }));

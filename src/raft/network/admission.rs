@@ -17,7 +17,7 @@ use crate::limits::{PEER_ADDRESSES_MAX, PEER_STRANGERS_MAX};
 use crate::rt::net::Stream;
 
 /// What a user is told to do where nodes of several machines do not come together.
-pub(super) const ADVICE: &str = "give every node the same cluster-secret";
+pub(super) const ADVICE: &str = "set the same cluster-secret on every node";
 
 /// What changes while the node runs. Certificates do not.
 #[derive(Clone, Default)]

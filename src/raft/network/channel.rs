@@ -347,7 +347,7 @@ impl Sealed {
 
     fn into_client(self) -> io::Result<ClientConnection> {
         let Connection::Client(mut connection) = self.connection.into_inner() else {
-            return Err(io::Error::other("the other side made the connection"));
+            return Err(io::Error::other("the connection was opened by the peer"));
         };
         let mut unopened = self.unopened.into_inner();
         while !unopened.is_empty() {

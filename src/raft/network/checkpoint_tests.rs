@@ -50,7 +50,7 @@ fn a_checkpoint_is_taken_over_only_where_its_chunks_are_the_same() {
 
         // Other chunks under the same name: the beginning is forgotten, the next attempt is whole.
         let error = install(checkpoint(9, chunks(5, 999))).await.unwrap_err();
-        assert!(error.to_string().contains("forgot"), "{error}");
+        assert!(error.to_string().contains("discarded a partial"), "{error}");
         let answer = install(checkpoint(9, chunks(5, 999))).await.unwrap();
         assert_eq!(answer.vote, vote);
         let installed: Vec<Bytes> = chunks(5, 999).into_iter().flatten().collect();
@@ -96,7 +96,7 @@ fn a_checkpoint_for_which_there_is_no_room_gives_back_what_it_took() {
 
         two.transport.0.receiver.fill_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
-        assert!(error.contains("could not be kept"), "{error}");
+        assert!(error.contains("cannot store a chunk"), "{error}");
         // The next attempt finds nothing of it, and room.
         install(chunks(5, 1000)).await.unwrap();
         assert_eq!(kept(), 3000 + 5 * 1000);

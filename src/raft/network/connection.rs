@@ -95,7 +95,7 @@ impl Reader {
             self.buffer = buffer;
             let count = received.map_err(Ended::Broken)?;
             if count == 0 {
-                let text = "the other side closed the connection";
+                let text = "connection closed by peer";
                 let error = io::Error::new(io::ErrorKind::UnexpectedEof, text);
                 return Err(Ended::Broken(error));
             }

@@ -54,8 +54,8 @@ pub(super) enum Garbage {
 impl fmt::Display for Garbage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Garbage::Length(length) => write!(f, "a frame of {length} bytes"),
-            Garbage::Checksum => f.write_str("a wrong checksum"),
+            Garbage::Length(length) => write!(f, "invalid frame length of {length} bytes"),
+            Garbage::Checksum => f.write_str("checksum mismatch"),
             Garbage::Version(version) => write!(
                 f,
                 "protocol version {version}, not {VERSION}: run builds of one release on all nodes"

@@ -109,15 +109,12 @@ impl std::fmt::Display for Refused {
         match self {
             Refused::Broken(error) => write!(f, "{error}"),
             Refused::Garbage(garbage) => write!(f, "{garbage}"),
-            Refused::Secret => f.write_str("it does not know the cluster's secret"),
-            Refused::Unknown => write!(
-                f,
-                "it is on another machine, and this node cannot tell it from a stranger: {ADVICE}"
-            ),
+            Refused::Secret => f.write_str("authentication failed: wrong cluster-secret"),
+            Refused::Unknown => write!(f, "remote peer cannot be authenticated: {ADVICE}"),
             Refused::TooOld { spoken, cluster } => write!(
                 f,
-                "it speaks version {spoken} at most and the cluster {cluster}: start it with this \
-                 node's build, or a later one"
+                "the peer supports only up to version {spoken}, but the cluster is at {cluster}: start it with \
+                 this node's build, or a later one"
             ),
             Refused::Architecture {
                 connecting,
@@ -128,7 +125,7 @@ impl std::fmt::Display for Refused {
                  deterministic only within one CPU architecture, so all nodes but witnesses need the same"
             ),
             Refused::Told(why) => write!(f, "refused: {why}"),
-            Refused::Other(id) => write!(f, "node {id} lives there"),
+            Refused::Other(id) => write!(f, "the address belongs to node {id}"),
         }
     }
 }
@@ -201,7 +198,7 @@ pub(super) async fn receive(
         let text = format!("node {node} has no cluster-secret: {ADVICE}");
         return refuse(channel, &text, Refused::Unknown).await;
     }
-    let another = format!("the cluster's secret is another: {ADVICE}");
+    let another = format!("cluster-secret mismatch: {ADVICE}");
     let Some((secrets, sealed)) = known(channel, secrets, fields, greeting) else {
         return refuse(channel, &another, Refused::Secret).await;
     };

@@ -128,7 +128,7 @@ impl Link {
         self.make_connection(now.real)?;
         let not_sent = |why: &str| Err(CallError::NotSent(format!("{}: {why}", self.name())));
         if self.outbox.len() > PEER_QUEUED_BYTES_MAX {
-            return not_sent("too much waits to be sent");
+            return not_sent("send queue full");
         }
         let id = self.request_id_next.get();
         let bytes_max = self.target.lane.frame_bytes_max();
@@ -183,7 +183,7 @@ impl Link {
         let deadline = Duration::from_millis(PEER_CONNECT_MS);
         let connected = match net::within(deadline, self.connect()).await {
             Some(connected) => connected,
-            None => Err("no answer in time".to_string()),
+            None => Err("timed out".to_string()),
         };
         let begun = Instant::now();
         let why = match connected {
@@ -267,7 +267,7 @@ impl Link {
         let written = std::pin::pin!(self.outbox.write_to(channel, &self.own.counters));
         let read = std::pin::pin!(self.read(reader));
         match select(written, read).await {
-            Either::Left((Ok(()), _)) => "it was closed".to_string(),
+            Either::Left((Ok(()), _)) => "connection closed".to_string(),
             Either::Left((Err(error), _)) => error.to_string(),
             Either::Right((why, _)) => why,
         }
@@ -383,7 +383,7 @@ impl Link {
 /// that swallows what it is sent must not use up the others'.
 async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     let Some((last, others)) = addresses.split_last() else {
-        return Err("it has no address".to_string());
+        return Err("no known address".to_string());
     };
     let part = Duration::from_millis(PEER_CONNECT_MS) / addresses.len() as u32;
     for address in others {

@@ -104,7 +104,7 @@ impl Receiver {
         }
         let index = |id: Option<LogId>| id.map(|id| id.index);
         if committed.is_some() && index(meta.last_log_id) <= index(committed) {
-            return Err("the checkpoint contradicts what is committed here".into());
+            return Err("the checkpoint conflicts with entries committed on this node".into());
         }
         let mut current = self.current.borrow_mut();
         let receiving = match &mut *current {
@@ -112,7 +112,7 @@ impl Receiver {
             _ => {
                 let scratch = Scratch::create(&self.folder).map_err(|error| {
                     let folder = self.folder.display();
-                    format!("no room for a checkpoint in {folder}: {error}")
+                    format!("no disk space for a checkpoint in {folder}: {error}")
                 })?;
                 current.insert(Receiving {
                     meta,
@@ -136,7 +136,7 @@ impl Receiver {
     /// Keeps a chunk: a number of 64 bits, then its bytes.
     pub(super) fn chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> Served {
         let Some((number, bytes)) = payload.split_first_chunk() else {
-            return refuse("a chunk without a number");
+            return refuse("chunk without a sequence number");
         };
         let number = u64::from_le_bytes(*number);
         let length = bytes.len();
@@ -158,7 +158,7 @@ impl Receiver {
             let receiving = expected(&mut current, connection, number)?;
             if let Err(error) = kept {
                 *current = None;
-                return Err(format!("a chunk could not be kept: {error}"));
+                return Err(format!("cannot store a chunk: {error}"));
             }
             receiving.chunks += 1;
             receiving.scratch_bytes += block.len() as u64;
@@ -174,21 +174,21 @@ impl Receiver {
     /// Everything was sent, says the sender: installs it if that is what is here.
     pub(super) fn install(self: Rc<Self>, group: Group, connection: u64, payload: Bytes) -> Served {
         let Ok(sent) = Had::read(&payload) else {
-            return refuse("an order to install without a count");
+            return refuse("install request without a chunk count");
         };
         let mut current = self.current.borrow_mut();
         let Some(receiving) = &mut *current else {
             return refuse("no checkpoint was announced");
         };
         if receiving.connection != connection {
-            return refuse("another sender has taken over");
+            return refuse("superseded by another sender");
         }
         if let Some(installing) = &receiving.installing {
             return installing.clone().boxed_local();
         }
         if receiving.had() != sent {
             *current = None;
-            return refuse("what came is not what was sent: it is forgotten");
+            return refuse("the received checkpoint does not match what was sent; discarded");
         }
         let chunks = receiving.chunks();
         let (vote, meta) = (receiving.vote, receiving.meta.clone());
@@ -237,10 +237,10 @@ fn expected(
 ) -> Result<&mut Receiving, &'static str> {
     let receiving = current.as_mut().ok_or("no checkpoint was announced")?;
     if receiving.connection != connection || receiving.installing.is_some() {
-        return Err("another sender has taken over");
+        return Err("superseded by another sender");
     }
     if receiving.chunks != number {
-        return Err("a chunk out of its order");
+        return Err("chunk out of order");
     }
     receiving.heard = Instant::now();
     Ok(receiving)
@@ -271,7 +271,7 @@ impl Receiving {
 
 async fn read_chunk(scratch: &Scratch, offset: u64) -> io::Result<Bytes> {
     let damaged = || {
-        let text = "a received checkpoint changed while it lay on the disk";
+        let text = "a received checkpoint was corrupted on disk";
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     let header = scratch.read(offset, HEADER_BYTES).await?;
@@ -298,7 +298,7 @@ async fn install(
     let (_, committed) = look(group).await?;
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if meta.last_log_id > committed && index(meta.last_log_id) <= index(committed) {
-        return Err("the checkpoint contradicts what is committed here".into());
+        return Err("the checkpoint conflicts with entries committed on this node".into());
     }
     #[cfg(feature = "sim")]
     let last = meta.last_log_id;
@@ -320,5 +320,7 @@ async fn look(group: &Group) -> Result<(Vote, Option<LogId>), String> {
         let _ = sender.send((*state.vote_ref(), state.local_committed().copied()));
     });
     asked.await.map_err(|fatal| fatal.to_string())?;
-    looked.await.map_err(|_| "the group stopped".to_string())
+    looked
+        .await
+        .map_err(|_| "the Raft group stopped".to_string())
 }

@@ -120,7 +120,7 @@ impl Repeater {
                 .name("heartbeat".into())
                 .spawn(move || repeat(&receiver, &sign, period));
             if let Err(error) = began {
-                return tracing::warn!("no thread for a busy leader's heartbeats: {error}");
+                return tracing::warn!("cannot start the heartbeat thread: {error}");
             }
             *thread = Some(sender);
         }

@@ -60,7 +60,7 @@ impl Announced {
     }
 
     fn read(bytes: &[u8]) -> io::Result<Announced> {
-        let mut fields = Fields::of(bytes, "answer to an announcement");
+        let mut fields = Fields::of(bytes, "checkpoint announcement reply");
         match fields.u8()? {
             0 => Had::read(fields.rest()).map(Announced::Send),
             1 => wire::installed(fields.rest()).map(Announced::Done),
@@ -76,7 +76,7 @@ impl Had {
     }
 
     pub(super) fn read(bytes: &[u8]) -> io::Result<Had> {
-        let mut fields = Fields::of(bytes, "count of chunks");
+        let mut fields = Fields::of(bytes, "chunk count");
         let (chunks, checksum) = (fields.u64()?, fields.u32()?);
         fields.end()?;
         Ok(Had { chunks, checksum })
@@ -182,7 +182,7 @@ impl Sending<'_> {
         let refused = self.request(Kind::Install, |out| nothing.put(out));
         // It refuses in any case.
         let _ = answered(refused).await;
-        io::Error::other("the receiver had another checkpoint's beginning and forgot it")
+        io::Error::other("the receiver discarded a partial transfer of another checkpoint")
     }
 }
 

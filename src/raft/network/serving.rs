@@ -46,7 +46,7 @@ pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
             Ok(stream) => admit(&shared, stream),
             Err(_) if shared.is_stopping() => break,
             Err(error) => {
-                tracing::warn!("no connection from a peer could be accepted: {error}");
+                tracing::warn!("cannot accept a peer connection: {error}");
                 rt::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -113,7 +113,7 @@ async fn introduce(shared: &Shared, stream: &Stream) -> Option<(Introduction, Ch
             }
             refused.to_string()
         }
-        None => "it kept silent".to_string(),
+        None => "handshake timed out".to_string(),
     };
     drop_stranger(shared, stream, &why);
     None
@@ -130,8 +130,10 @@ fn drop_stranger(shared: &Shared, stream: &Stream, why: &str) {
     if strangers.is_power_of_two() {
         let from = stream
             .peer()
-            .map_or("somebody".into(), |peer| peer.to_string());
-        tracing::warn!("{from} was dropped at the peer port ({strangers} so far): {why}");
+            .map_or("an unknown address".into(), |peer| peer.to_string());
+        tracing::warn!(
+            "rejected a connection from {from} on the peer port ({strangers} so far): {why}"
+        );
     }
     stream.shutdown();
 }
@@ -176,7 +178,7 @@ async fn serve(
             .counters
             .change(|counters| counters.garbage_dropped += 1);
         let (from, lane) = (introduction.from, introduction.lane);
-        tracing::warn!("dropped a connection ({lane:?}) of node {from}: {garbage}");
+        tracing::warn!("dropped a connection ({lane:?}) from node {from}: {garbage}");
     }
     session.outbox.close();
 }
@@ -232,7 +234,7 @@ impl Session {
     fn dispatch(&self, kind: Kind, payload: Bytes) -> Result<Served, Garbage> {
         let content = |_error| Garbage::Content(kind as u8);
         let Some(serving) = self.shared.serving.borrow().clone() else {
-            return Ok(refuse("this node does not serve yet, or no more"));
+            return Ok(refuse("this node is starting or stopping"));
         };
         Ok(match kind {
             Kind::Append => {
@@ -314,7 +316,7 @@ impl Session {
         let bytes_max = self.lane.frame_bytes_max();
         let put = |out: &mut Vec<u8>| out.extend_from_slice(&payload);
         if self.outbox.push(kind, id, bytes_max, put).is_none() {
-            let why = b"the answer is too large";
+            let why = b"the reply is too large";
             let put = |out: &mut Vec<u8>| out.extend_from_slice(why);
             self.outbox.push(REFUSAL, id, bytes_max, put);
         }
@@ -383,7 +385,9 @@ async fn append(serving: Serving, request: AppendEntriesRequest<Types>) -> Resul
         return written(early, wire::put_appended);
     }
     if !serving.group.is_witness() && request.entries.iter().any(types::is_without_data) {
-        return Err("what a witness keeps is nothing for a node with data".to_string());
+        return Err(
+            "a data node cannot accept a witness's entries, which have no payload".to_string(),
+        );
     }
     let answer = serving.group.answer_append(request).await;
     if matches!(answer, Ok(AppendEntriesResponse::Success)) {

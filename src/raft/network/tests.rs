@@ -303,7 +303,7 @@ fn a_raft_lane_reaches_only_the_node_it_was_meant_for() {
             asked
                 .unwrap_err()
                 .to_string()
-                .contains("node 2 lives there")
+                .contains("the address belongs to node 2")
         );
         let asked = one.transport.pre_vote(&peer(2), request).await;
         assert!(!asked.unwrap().vote_granted, "it leads its own group");
@@ -325,7 +325,11 @@ fn a_node_that_does_not_speak_the_clusters_version_is_refused() {
         two.transport.set_cluster_version(spoken + 1);
         for (from, to, expected) in [
             (&one, &two, version::too_low(spoken + 1, spoken)),
-            (&two, &one, format!("it speaks version {spoken} at most")),
+            (
+                &two,
+                &one,
+                format!("the peer supports only up to version {spoken},"),
+            ),
         ] {
             let refused = from.transport.call(&to.address(), "a".into()).await;
             let Err(CallError::NotSent(why)) = refused else {
@@ -428,7 +432,7 @@ fn what_waits_for_a_node_is_bounded() {
         let Err(CallError::NotSent(why)) = refused else {
             panic!("{refused:?}");
         };
-        assert!(why.contains("too much"), "{why}");
+        assert!(why.contains("send queue full"), "{why}");
         assert!((60..70).contains(&calls.len()));
         for call in calls {
             assert!(matches!(call.await, Err(CallError::NotSent(_))));

@@ -132,7 +132,7 @@ impl Transport {
         let listener = Listener::bind(SocketAddr::new(first, port)).map_err(setup)?;
         let peer_port = listener.address().map_err(setup)?.port();
         if first != address.ip() {
-            tracing::info!("no node of another machine reaches this one: for a cluster, {ADVICE}");
+            tracing::info!("remote peers cannot connect to this node: to run a cluster, {ADVICE}");
         }
         let counters = Rc::new(Counters::default());
         let transport = Transport(Rc::new(Shared {

@@ -281,7 +281,7 @@ fn outcome(
         }
         // Nothing precedes the first entry, so nothing can conflict with it.
         (AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_), _) => {
-            let text = "an answer that does not fit what was sent";
+            let text = "the reply does not match the request";
             Err(unreachable(std::io::Error::other(text)))
         }
     }

@@ -235,7 +235,7 @@ impl Block {
         block.bytes = reader.field()?.to_vec();
         let (mut at, mut newest) = (0, None);
         while at < block.bytes.len() {
-            let record = block.record(at).ok_or(ImageError("no entry of a stream"))?;
+            let record = block.record(at).ok_or(ImageError("invalid stream entry"))?;
             let Record {
                 is_deleted,
                 names_at,
@@ -250,12 +250,12 @@ impl Block {
                 || values_bytes != entry.values.len()
                 || names.count() != values.count()
             {
-                return Err(ImageError("fields of a stream's entry without values"));
+                return Err(ImageError("stream entry has fields without values"));
             }
             let id = entry.id;
             if !is_deleted {
                 if newest.is_some_and(|newest| newest >= id) || id > block.last {
-                    return Err(ImageError("entries of a stream out of order"));
+                    return Err(ImageError("stream entries out of order"));
                 }
                 newest = Some(id);
             }
@@ -270,7 +270,7 @@ impl Block {
         }
         let is_single = block.live + block.dead == 1;
         if block.live == 0 || (block.bytes.len() > STREAM_BLOCK_BYTES_MAX && !is_single) {
-            return Err(ImageError("no block of a stream"));
+            return Err(ImageError("invalid stream block"));
         }
         Ok(block)
     }

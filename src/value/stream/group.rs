@@ -423,7 +423,7 @@ impl Group {
             let name = reader.field()?;
             let (seen_ms, active_ms) = (reader.u64()?, known(reader.u64()?));
             if group.place_of(name) != Err(number as usize) {
-                return Err(ImageError("consumers of a stream out of order"));
+                return Err(ImageError("stream consumers out of order"));
             }
             group.number_of(name, seen_ms);
             if let Some(Some(consumer)) = group.consumers.last_mut() {
@@ -443,7 +443,7 @@ impl Group {
                 _ => number < consumers,
             };
             if !is_known || group.pending.last().is_some_and(|last| last.id >= id) {
-                return Err(ImageError("no pending entry of a stream"));
+                return Err(ImageError("invalid pending stream entry"));
             }
             group.store(id, stamp, deliveries, number);
         }

@@ -282,7 +282,7 @@ impl Stream {
         for _ in 0..reader.u32()? {
             let block = Block::read_image(reader)?;
             if newest.is_some_and(|newest| newest >= block.first) {
-                return Err(ImageError("blocks of a stream out of order"));
+                return Err(ImageError("stream blocks out of order"));
             }
             newest = block.entries().last().map(|entry| entry.id);
             stream.len += block.live as usize;
@@ -290,13 +290,13 @@ impl Stream {
             stream.blocks.push_back(block);
         }
         if newest.is_some_and(|newest| newest > stream.last_id) {
-            return Err(ImageError("entries behind a stream's last id"));
+            return Err(ImageError("entries after a stream's last id"));
         }
         for _ in 0..reader.u32()? {
             let name = reader.field()?;
             let last = stream.groups.last_key_value();
             if last.is_some_and(|(last, _)| &**last >= name) {
-                return Err(ImageError("groups of a stream out of order"));
+                return Err(ImageError("stream groups out of order"));
             }
             stream.put_group(name, Group::read_image(reader)?);
         }

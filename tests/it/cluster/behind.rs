@@ -97,5 +97,5 @@ fn a_node_that_is_behind_says_so_until_it_is_ready() {
     );
     // Where all of it came at once, the node answers once that is applied, and is ready then.
     assert!(loading > 0 || longest > BEHIND_AFTER, "{said}");
-    assert!(said.contains("catching up: entry "), "{said}");
+    assert!(said.contains("catching up: applied log entry "), "{said}");
 }

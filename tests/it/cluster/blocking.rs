@@ -133,7 +133,7 @@ fn a_checkpoint_serves_who_waits() {
         });
         cluster.network().heal();
         assert_eq!(waiter.reply().unwrap(), popped("q", "x"));
-        let replaced = "replaced by another node's checkpoint";
+        let replaced = "installed a checkpoint from another node";
         assert!(
             cluster.said(behind).contains(replaced),
             "it was not behind enough"

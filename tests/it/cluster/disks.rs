@@ -65,8 +65,9 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     let value = "x".repeat(1_100_000);
     client.send(&command(&["SET", "key", &value])).unwrap();
     cluster.await_some("the followers' appends to wait", |cluster| {
-        let is_waiting =
-            |said: String| said.contains("disk is full") || said.contains("disk stalled");
+        let is_waiting = |said: String| {
+            said.contains("disk full: the log is waiting") || said.contains("disk stalled")
+        };
         (1..3)
             .all(|node| is_waiting(cluster.said(node)))
             .then_some(())
@@ -114,7 +115,10 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     let large = format!("SET large {}", "x".repeat(1_100_000));
     assert_eq!(cluster.connect(1).ask(&large), ok());
     cluster.await_some("the log to wait for space", |cluster| {
-        cluster.said(2).contains("disk is full").then_some(())
+        cluster
+            .said(2)
+            .contains("disk full: the log is waiting")
+            .then_some(())
     });
     for leader in [0, 1] {
         elect(&cluster, leader);

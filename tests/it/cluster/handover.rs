@@ -60,7 +60,7 @@ fn restart(cluster: &mut Cluster, node: usize) -> bool {
     assert_ne!(cluster.leader(), node);
     cluster.start(node, &[]);
     cluster.wait_for_all(3);
-    output.contains("leads in place of this node")
+    output.contains(" for shutdown")
 }
 
 /// Stops the leader under load, again and again. A transfer may time out on a busy machine.

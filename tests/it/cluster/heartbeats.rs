@@ -102,7 +102,7 @@ fn stays_calm(length: Duration) {
     });
     let taken = cluster
         .said(follower)
-        .matches("replaced by another node's checkpoint")
+        .matches("installed a checkpoint from another node")
         .count();
     eprintln!(
         "{} requests in {:?}, {rejoined} times a node was wiped and came back, {checkpoints} \

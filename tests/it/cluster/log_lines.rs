@@ -21,7 +21,8 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
 fn alarms(said: &str) -> Vec<&str> {
     let wakes = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
     // Tests may run on a machine that is short of CPU.
-    let is_expected = |line: &&str| line.contains("short of CPU") || line.contains("stood still");
+    let is_expected =
+        |line: &&str| line.contains("CPU starvation") || line.contains("this node stalled");
     let lines = said.lines().filter(wakes);
     lines.filter(|line| !is_expected(line)).collect()
 }
@@ -35,20 +36,20 @@ fn a_failure_is_a_line_with_addresses() {
     cluster.kill(leader);
     let next = cluster.leader();
     let other = 3 - leader - next;
-    let leads = format!("{} leads now", cluster.address(next));
-    let why = format!("in the place of {address}, which has closed its connections");
-    await_line(&cluster, next, &["INFO", "this node leads now", &why]);
+    let leads = format!("leader elected: {} in", cluster.address(next));
+    let why = format!("replacing {address}, which closed its connections");
+    await_line(&cluster, next, &["INFO", "leader elected: this node", &why]);
     await_line(&cluster, other, &["INFO", &leads, &why]);
     await_line(
         &cluster,
         next,
-        &["WARN", &format!("{address} cannot be reached")],
+        &["WARN", &format!("{address} is unreachable")],
     );
     cluster.start(leader, &[]);
     await_line(
         &cluster,
         next,
-        &["INFO", &format!("{address} is back, after ")],
+        &["INFO", &format!("{address} is reachable again after ")],
     );
     let other_address = cluster.address(other);
     let removed = cluster.ask(next, &format!("RAFT REMOVEPEER {other_address}"));
@@ -75,7 +76,10 @@ fn a_failure_is_a_line_with_addresses() {
     await_line(
         &cluster,
         next,
-        &["WARN", "no majority of the 3 voters can be reached"],
+        &[
+            "WARN",
+            "quorum lost: no majority of the 3 voters is reachable",
+        ],
     );
     // One that was gone before, two that are gone now, and that writes wait, twice at most.
     let said = cluster.said(next);
@@ -165,13 +169,13 @@ fn a_node_that_gets_no_cpu_says_so() {
     cluster.pause(halted);
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.resume(halted);
-    await_line(&cluster, halted, &["WARN", "this node stood still for "]);
+    await_line(&cluster, halted, &["WARN", "this node stalled for "]);
     let (node, is_over) = (0, AtomicBool::new(false));
     set_back(cluster.process_id(node));
     std::thread::scope(|scope| {
         let occupied = scope.spawn(|| occupy(node, &is_over));
         let begun = std::time::Instant::now();
-        let is_told = || cluster.said(node).contains("this machine is short of CPU");
+        let is_told = || cluster.said(node).contains("CPU starvation");
         while !is_told() && !occupied.is_finished() && begun.elapsed().as_secs() < 60 {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
@@ -180,7 +184,7 @@ fn a_node_that_gets_no_cpu_says_so() {
             true => await_line(
                 &cluster,
                 node,
-                &["WARN", "short of CPU", "cluster-election-ms"],
+                &["WARN", "CPU starvation", "cluster-election-ms"],
             ),
             false => crate::kit::skip("cannot give a thread a CPU of its own"),
         }

@@ -178,7 +178,7 @@ fn another_secret_is_no_admission() {
         assert_eq!(cluster.field(3, "raft_voters"), "", "{secret:?}");
         cluster.await_some("it says why", |cluster| {
             let said = cluster.said(3);
-            let why = "refused: the cluster's secret is another";
+            let why = "refused: cluster-secret mismatch";
             (said.contains("still waiting") && said.contains(why)).then_some(())
         });
         let refused = asked(&mut cluster.connect(3), "SET a 1");

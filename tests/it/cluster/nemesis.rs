@@ -93,7 +93,7 @@ impl Nemesis<'_> {
         for node in 0..self.cluster.count() {
             let said = self.cluster.said(node);
             let taken = said
-                .matches("replaced by another node's checkpoint")
+                .matches("installed a checkpoint from another node")
                 .count();
             // A node that is started anew begins to count from none.
             self.checkpoints_taken += taken.saturating_sub(self.taken_before[node]);

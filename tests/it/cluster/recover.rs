@@ -23,7 +23,7 @@ fn a_survivor_begins_a_new_cluster() {
     let cluster_id = cluster.field(one, "raft_cluster_id");
     cluster.stop(survivor);
     let refused = cluster.run_to_end(survivor, &["--cluster-recover", "--yes"]);
-    let says = "With this node that is a majority";
+    let says = "Together with this node they form a quorum";
     assert!(
         !refused.status.success() && refused.output.contains(says),
         "{}",
@@ -44,7 +44,7 @@ fn a_survivor_begins_a_new_cluster() {
             |line: &str| line.contains("has a log up to entry") && line.contains("last written");
         assert!(shown.lines().any(last), "{shown}");
         assert_eq!(
-            shown.matches("a voter, does not answer").count(),
+            shown.matches("a voter, is unreachable").count(),
             2,
             "{shown}"
         );
@@ -126,7 +126,7 @@ fn a_removed_node_comes_back() {
         cluster.await_some("it says what to do", |cluster| {
             cluster
                 .said(node)
-                .contains(&format!("RAFT ADDPEER {address} takes it in again"))
+                .contains(&format!("add it again with RAFT ADDPEER {address}"))
                 .then_some(())
         });
         assert_eq!(connection.ask(&format!("RAFT ADDPEER {address}")), ok());

@@ -86,8 +86,7 @@ fn a_secret_is_changed_node_by_node() {
     cluster.start(3, &join);
     cluster.await_some("it is told why", |cluster| {
         let said = cluster.said(3);
-        said.contains("the cluster's secret is another")
-            .then_some(())
+        said.contains("cluster-secret mismatch").then_some(())
     });
     assert_eq!(cluster.field(3, "raft_voters"), "");
     let shown = cluster.connect(0).ask("CONFIG GET cluster-secret-old");

@@ -43,15 +43,15 @@ fn a_node_on_its_own_takes_no_stranger_until_both_know_a_secret() {
     };
     cluster.start(0, &[]);
     cluster.connect(0);
-    expect_said(&cluster, 0, &["give every node the same cluster-secret"]);
+    expect_said(&cluster, 0, &["set the same cluster-secret on every node"]);
     cluster.start(1, &["--join", &cluster.address(0)]);
     let advice = "a node without a cluster-secret may listen on loopback only";
-    expect_said(&cluster, 1, &["still waiting to become a member", advice]);
+    expect_said(&cluster, 1, &["still waiting to join", advice]);
     expect_alone(&cluster);
 
     let known = "CONFIG SET cluster-secret known";
     assert_eq!(cluster.connect(0).ask(known), ok());
-    expect_said(&cluster, 1, &["refused: the cluster's secret is another"]);
+    expect_said(&cluster, 1, &["refused: cluster-secret mismatch"]);
     expect_alone(&cluster);
     let join = cluster.address(0);
     let told = ["--cluster-secret", "known", "--join", &join];
@@ -68,8 +68,8 @@ fn a_member_of_a_cluster_takes_no_stranger_unless_told_to() {
     cluster.start(0, &["--cluster-peers", &peers, "--expect", "1"]);
     cluster.wait_for_all(1);
     cluster.start(1, &["--join", &cluster.address(0)]);
-    let advice = "give every node the same cluster-secret";
-    expect_said(&cluster, 0, &["was dropped at the peer port", advice]);
+    let advice = "set the same cluster-secret on every node";
+    expect_said(&cluster, 0, &["on the peer port (", advice]);
     expect_said(&cluster, 1, &["has no cluster-secret", advice]);
     expect_alone(&cluster);
 

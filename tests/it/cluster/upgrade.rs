@@ -87,7 +87,7 @@ fn settings_of_the_cluster_reach_who_joins() {
     assert_eq!(shown.elements()[1], bulk("3"));
     cluster.await_some("it says so", |cluster| {
         let said = cluster.said(1);
-        said.contains("hash-max-listpack-entries is not 9")
+        said.contains(r#"ignoring "hash-max-listpack-entries 9""#)
             .then_some(())
     });
 }
@@ -133,6 +133,6 @@ fn a_cluster_is_upgraded_node_by_node() {
     cluster.start_with(2, &["--join", &cluster.address(0)], None);
     cluster.await_some("the node is told why", |cluster| {
         let said = cluster.said(2);
-        (said.contains("still waiting to become a member") && said.contains(advice)).then_some(())
+        (said.contains("still waiting to join") && said.contains(advice)).then_some(())
     });
 }

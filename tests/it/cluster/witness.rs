@@ -177,7 +177,7 @@ fn a_witness_serves_no_data_and_counts_as_no_copy() {
 
     cluster.kill(WITNESS);
     cluster.start(WITNESS, &[]);
-    cluster.expect_end(WITNESS, "is that of a witness");
+    cluster.expect_end(WITNESS, "belongs to a witness");
 }
 
 /// What the witness has seen is on a disk that is gone: the other node does not lead as if nothing were missing, and
@@ -196,7 +196,8 @@ fn what_only_a_lost_node_had_is_not_forgotten() {
     cluster.start(survivor, &[]);
     cluster.await_some("it says why nobody leads", |cluster| {
         let said = cluster.said(survivor);
-        said.contains("nobody who is there can lead").then_some(())
+        said.contains("no reachable node can be elected")
+            .then_some(())
     });
     let refused = cluster.connect(survivor).ask("GET a");
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
@@ -204,7 +205,7 @@ fn what_only_a_lost_node_had_is_not_forgotten() {
 
     let refused = cluster.run_to_end(survivor, &["--cluster-recover"]);
     assert!(
-        refused.output.contains("a witness, answers"),
+        refused.output.contains("a witness, is reachable"),
         "{}",
         refused.output
     );

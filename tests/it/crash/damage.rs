@@ -110,7 +110,7 @@ fn a_cut_tail_is_recovered_with_a_notice() {
         file.set_len(cut).expect("a cut");
         let (count, output) = served(copy.path());
         assert_eq!(count, 49, "{output}");
-        assert!(output.contains("the end of the log was cut"), "{output}");
+        assert!(output.contains("truncated the log's tail"), "{output}");
         assert!(output.contains("0000000000000001.segment"), "{output}");
         assert!(output.contains("offset="), "{output}");
         // What is written behind the cut stays.
@@ -129,7 +129,7 @@ fn a_torn_last_write_is_cut() {
     flip(&path, place_of(&path, 49));
     let (count, output) = served(written.path());
     assert_eq!(count, 49, "{output}");
-    assert!(output.contains("the end of the log was cut"), "{output}");
+    assert!(output.contains("truncated the log's tail"), "{output}");
 }
 
 #[test]
@@ -140,7 +140,12 @@ fn a_flip_in_the_middle_is_refused_with_the_record_named() {
         let path = segment(copy.path());
         flip(&path, place_of(&path, number));
         let output = refused(copy.path()).output;
-        for part in ["damaged", "0000000000000001.segment", "byte", "index"] {
+        for part in [
+            "data corruption",
+            "0000000000000001.segment",
+            "byte",
+            "index",
+        ] {
             assert!(output.contains(part), "record {number}, {part}: {output}");
         }
         // A refusal changes nothing: the next start says the same.
@@ -175,7 +180,7 @@ fn a_flip_in_a_checkpoint_is_refused_with_the_row_named() {
     }
     assert_eq!(damaged, 1, "one table has the row");
     let output = refused(written.path()).output;
-    for part in ["damaged", "checkpoint", "row"] {
+    for part in ["data corruption", "checkpoint", "row"] {
         assert!(output.contains(part), "{part}: {output}");
     }
 }
@@ -185,7 +190,10 @@ fn a_missing_checkpoint_behind_a_purged_log_is_refused() {
     let written = written(30, 40, End::Kill);
     fs::remove_dir_all(written.path().join("checkpoint")).expect("it goes");
     let output = refused(written.path()).output;
-    assert!(output.contains("what lay between is missing"), "{output}");
+    assert!(
+        output.contains("the entries between are missing"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -193,7 +201,7 @@ fn a_missing_log_behind_a_checkpoint_is_refused() {
     let written = written(30, 40, End::Kill);
     fs::remove_dir_all(written.path().join("log")).expect("it goes");
     let output = refused(written.path()).output;
-    assert!(output.contains("files of the log are missing"), "{output}");
+    assert!(output.contains("log files are missing"), "{output}");
 }
 
 /// Wherever a bit flips: the node serves everything, or cuts a last write that it says was torn,
@@ -243,10 +251,10 @@ fn a_node_that_forgot_who_it_was_or_its_vote_is_refused() {
         flip(&path, (row + end) as u64);
         let tells = |what: &str| {
             let output = refused(copy.path()).output;
-            let told = output.contains("damaged: ") && output.contains(what);
+            let told = output.contains("data corruption: ") && output.contains(what);
             assert!(told, "{what}: {output}");
         };
-        tells("are there");
+        tells("writes are present");
         // Without the count, by what is missing.
         fs::remove_file(copy.path().join("meta.count")).expect("it goes");
         tells(missing);

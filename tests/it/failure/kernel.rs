@@ -105,7 +105,7 @@ fn a_directory_that_cannot_be_written_is_named() {
         let mut node = start(&binary, &data, &ARGS, nobody_with(8 << 20));
         let ended = node.wait_for_end();
         assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        let named = ended.output.contains("writable for the user");
+        let named = ended.output.contains("writable by the user");
         assert!(named, "{}", ended.output);
     }
 }

@@ -73,7 +73,11 @@ fn a_port_in_use_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
     let ended = run_to_end(directory.path(), port, &ARGS);
     assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-    assert!(ended.output.contains("is in use"), "{}", ended.output);
+    assert!(
+        ended.output.contains("is already in use"),
+        "{}",
+        ended.output
+    );
     assert!(ended.output.contains("--port"), "{}", ended.output);
 }
 
@@ -86,7 +90,11 @@ fn a_port_of_another_node_is_in_use() {
     assert_eq!(set(&mut node.connect(), 0), ok());
     let ended = run_to_end(other.path(), node.port, &ARGS);
     assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-    assert!(ended.output.contains("is in use"), "{}", ended.output);
+    assert!(
+        ended.output.contains("is already in use"),
+        "{}",
+        ended.output
+    );
     check(&mut node.connect(), 1);
     node.stop();
 }

@@ -8,8 +8,8 @@ const [address, pictures] = process.argv.slice(2);
 
 /// Each view with what it has to show of the data that the test wrote.
 const VIEWS = {
-  Cluster: ['Members', 'leader', 'are taken'],
-  Load: ['Commands per second', 'Where the time of a write goes', 'sync'],
+  Cluster: ['Members', 'leader', 'accepted'],
+  Load: ['Commands per second', 'Write latency by stage', 'sync'],
   Memory: ['Limit', 'db0'],
   'Slow log': ['debug'],
   Clients: ['Last command', 'watcher'],
@@ -90,7 +90,7 @@ async function main() {
   await page.getByRole('button', { name: 'Cancel' }).click();
   assert(await page.locator('#trouble').isHidden());
   await page.getByRole('button', { name: 'Add this node' }).click();
-  await page.getByRole('button', { name: 'Add it' }).click();
+  await page.getByRole('button', { name: 'Add', exact: true }).click();
   await page.getByRole('alert').getByText('nowhere').waitFor();
   assert.deepEqual(troubles.filter((text) => !text.includes('400')), []);
   await browser.close();

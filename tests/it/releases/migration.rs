@@ -56,7 +56,7 @@ fn a_damaged_checkpoint_is_refused_and_kept() {
     let expect_refusal = |reason: &str| {
         let output = fixture.start(1).wait_for_end().output;
         assert!(
-            output.contains("damaged") && output.contains(reason),
+            output.contains("data corruption") && output.contains(reason),
             "{output}"
         );
     };

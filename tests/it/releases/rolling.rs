@@ -70,7 +70,10 @@ impl MixedCluster {
     /// Restarts a node with another binary once it needs a snapshot, then makes it the leader.
     fn replace(&mut self, node: usize, binary: &Path) {
         let output = self.nodes[node].take().unwrap().stop();
-        assert!(!output.contains("do not hold the same"), "{output}");
+        // The second text is that of the releases.
+        for divergence in ["replica divergence detected", "do not hold the same"] {
+            assert!(!output.contains(divergence), "{output}");
+        }
         self.await_writes();
         for other in self.running() {
             let applied = self.number(other, "raft_applied_index");

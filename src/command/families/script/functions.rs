@@ -79,7 +79,7 @@ fn add(
     let bytes: usize = others.map(|(_, library)| library.code.len()).sum();
     if bytes + code.len() > LIBRARIES_BYTES_MAX {
         return Err(Error::fixed(
-            "ERR there is no room for more libraries: FUNCTION DELETE removes one",
+            "ERR function library limit reached: remove one with FUNCTION DELETE",
         ));
     }
     let functions = library.functions.iter().map(|function| Function {

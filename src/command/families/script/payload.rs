@@ -8,8 +8,7 @@ use crate::resp::Error;
 /// What stands before a library.
 const LIBRARY: u8 = 245;
 
-const BAD_FORMAT: Error =
-    Error::fixed("ERR payload is corrupt or holds something else than functions");
+const BAD_FORMAT: Error = Error::fixed("ERR payload is corrupt or does not contain functions");
 
 /// The payload of libraries with these codes.
 pub(super) fn write<'c>(codes: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {

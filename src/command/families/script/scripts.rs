@@ -12,7 +12,7 @@ use super::limits;
 const FLUSH_OPTIONS: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
 const NO_ROOM: Error = Error::fixed(
-    "ERR there is no room for more scripts: SCRIPT FLUSH forgets them, and EVAL needs none",
+    "ERR script cache is full: clear it with SCRIPT FLUSH, or use EVAL, which does not need it",
 );
 
 /// The SHA-1 of a body as `EVALSHA` names it.
