@@ -314,7 +314,7 @@ fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
     Reply::Map(map)
 }
 
-fn group(group: Group) -> &'static str {
+pub(super) fn group(group: Group) -> &'static str {
     match group {
         Group::Generic => "generic",
         Group::String => "string",

@@ -3,7 +3,7 @@
 
 /// Commands, and subcommands of those in the table, as `COMMAND` names them. What becomes part of the
 /// table leaves this list.
-const MISSING: &str = "\
+pub(super) const MISSING: &str = "\
     client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots \
@@ -13,7 +13,7 @@ const MISSING: &str = "\
     module|load module|loadex module|unload script|show trimslots";
 
 /// Data types that quorate does not have, each with its commands. A name that ends in a dot is a prefix.
-const FEATURES: &[(&str, &str)] = &[
+pub(super) const FEATURES: &[(&str, &str)] = &[
     (
         "arrays",
         "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \

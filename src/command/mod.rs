@@ -43,6 +43,8 @@ pub mod mutation;
 mod nested;
 mod permission;
 mod propagation;
+#[cfg(test)]
+mod reference_tests;
 mod rename;
 mod replicaof;
 mod resolve;

@@ -24,6 +24,8 @@ mod level;
 mod logging;
 mod modules;
 mod output_limit;
+#[cfg(test)]
+pub(crate) mod reference_tests;
 mod rewrite;
 #[cfg(test)]
 mod round_trip_tests;
