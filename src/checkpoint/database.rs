@@ -1,4 +1,4 @@
-//! What lies in the directory: the storage engine's database with the manifest and the images.
+//! The checkpoint database: the storage engine's files with the manifest and the images.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 /// With one, a load without syncs starves the rotation of journals (3.8 GB were seen).
 const WORKER_THREADS: usize = 2;
 
-/// What the thread writes and loads read.
+/// Written by the checkpoint thread, read by loads.
 pub(super) struct CheckpointDb {
     dir: PathBuf,
     /// Never held while something blocks.

@@ -25,7 +25,7 @@
 //!
 //! Invariants
 //! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
-//!   on the threads that a load, an export or a supply starts, and by [`Store::open`].
+//!   on the threads that a load, an export or a snapshot reader starts, and by [`Store::open`].
 //! - What waits for the thread is bounded in bytes ([`crate::limits::CHECKPOINT_QUEUE_BYTES`]);
 //!   who feeds it waits for room, without blocking.
 //! - Each row carries its checksum, a layer their number and sum, an image its number of entries. An

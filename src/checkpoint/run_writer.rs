@@ -1,8 +1,8 @@
-//! Chunks to durable rows.
+//! Writes chunks to disk as sorted runs.
 //!
-//! Chunks come in the order of the shards' tables. They are gathered to runs, each sorted into the
-//! order of rows and written as tables of its own, past the storage engine's journal and memory:
-//! a row is written once. Runs overlap; reading merges them.
+//! Chunks arrive in the order of the shards' tables. Each run is sorted into row order and ingested
+//! as tables of its own, bypassing the storage engine's journal and memtable: a row is written once.
+//! Runs overlap; reads merge them.
 
 use std::io;
 

@@ -1,9 +1,9 @@
-//! The newest image on its way to the shards of a running node: read on threads of its own, taken
-//! by each shard's core chunk by chunk without blocking.
+//! Streams the newest image to the shards of a running node: reader threads produce chunks, and each
+//! shard's core takes them without blocking.
 //!
-//! A shard learns that the image is over only when every shard has taken its part in, and all of
-//! it was found whole. So none can show the new state while another still shows the old one, if
-//! each shows none in between.
+//! A shard sees the end of the image only after every shard has loaded its part and the whole image
+//! is verified. So no shard serves the new state while another serves the old one, provided that
+//! none serves in between.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use crate::rt::cross_thread;
 use super::load::read;
 use super::store::Store;
 
-/// An image for the shards. Shared by all of them; dropped, the reading ends.
+/// An image shared by all shards. Dropping it stops the reading.
 pub struct SnapshotReader {
     shared: Arc<Shared>,
 }

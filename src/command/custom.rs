@@ -1,8 +1,8 @@
-//! Commands of an application that embeds the engine.
+//! Custom commands, registered by an embedding application.
 //!
-//! They stand in the table beside the others, with numbers of this process alone. In the log one of two
-//! commands stands for each ([`write()`]), with its name as the first argument: nodes agree on names. They run
-//! as a script does, when their entry is applied, on every replica.
+//! They join the command table with process-local ids. In the log, one of two placeholder commands carries
+//! each ([`write()`]), with its name as the first argument: nodes agree on names, not ids. Like scripts, they
+//! run on every replica when their entry is applied.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

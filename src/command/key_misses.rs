@@ -1,7 +1,7 @@
-//! Keys that a read looks for in vain: what `notify-keyspace-events` tells in class `m`.
+//! Key misses: class `m` of `notify-keyspace-events`.
 //!
-//! Only the database knows of a look-up, and it counts no more than how many were in vain. So the keys
-//! that a command may read are looked at before it runs, where somebody asks for them.
+//! The database sees look-ups but only counts the misses. So, if the class is enabled, the keys that a
+//! command may read are checked before it runs.
 
 use crate::keyspace::Event;
 use crate::resp::Args;

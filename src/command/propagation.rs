@@ -1,22 +1,21 @@
-//! What replicas of Redis are told of each command, so that they hold what this server holds.
+//! Propagation: what each command sends to Redis replicas to keep them identical.
 //!
-//! | command | what they are told |
+//! | command | propagated as |
 //! |---|---|
-//! | [`SAME`]: it does the same wherever the data are the same | the command as it is |
-//! | `SPOP`, `BLPOP` and the like, which find out what they take | what was taken |
-//! | on fields of a hash | the fields that it names, as they are then |
-//! | `XADD`, `XTRIM` | the id that the entry got, how many are left, and what `DELREF` or `ACKED` did besides |
-//! | on groups of consumers | who has which entries then (`families/stream/propagation.rs`) |
-//! | on whole databases, and on functions | the command as it is, once |
-//! | any other | each key that changed, as it is then: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
+//! | [`SAME`]: deterministic given the data | verbatim |
+//! | `SPOP`, `BLPOP` and others that choose what they remove | the removal |
+//! | on hash fields | the resulting state of the named fields |
+//! | `XADD`, `XTRIM` | the assigned id, the remaining length, and other effects of `DELREF` or `ACKED` |
+//! | on consumer groups | the resulting pending entries (`families/stream/propagation.rs`) |
+//! | on whole databases, and on functions | verbatim, once |
+//! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
 //!
-//! The last way is right for every command, but long where a collection is. Of scripts, transactions and an
-//! application's own commands, each command in them is told. All that is told is known to Redis 7.0, but for fields
-//! that expire: those are to 7.4. A `RESTORE` payload is lossless here; `psync/translate.rs` rewrites it for
-//! a replica that cannot read its type.
+//! The last form is correct for every command, but large for collections. Scripts, transactions and custom commands
+//! propagate their inner commands. Everything sent is valid in Redis 7.0, except field expiry, which needs 7.4.
+//! A `RESTORE` payload is lossless here; `psync/translate.rs` rewrites it for a replica that cannot read its type.
 //!
-//! A replica keeps a key that is past its expiry until it is told, and a command of its source finds it there. So
-//! what a command has found to be over is deleted before the command is told.
+//! A replica keeps an expired key until its source deletes it, and the source's commands still find it. So the
+//! deletion of a key that a command found expired is sent before the command.
 //!
 //! Not done here: `PUBLISH`, which changes nothing.
 
@@ -120,8 +119,8 @@ impl Way {
     }
 }
 
-/// What is known of one command besides what it changes.
-pub(super) struct Passing {
+/// The state needed to propagate one command, besides its changes.
+pub(super) struct Propagation {
     way: Way,
     is_refused: bool,
     /// The texts that it answered.
@@ -133,15 +132,15 @@ pub(super) struct Passing {
     due: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
 
-impl Passing {
+impl Propagation {
     /// For a command that is about to run.
-    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Passing {
+    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
         let way = match spec.name {
             // Which members lie between two others is defined where all have one score, and not else.
             "zremrangebylex" if has_many_scores(context, args.get(1)) => Way::Keys,
             _ => Way::of(spec),
         };
-        Passing {
+        Propagation {
             way,
             is_refused: false,
             said: Vec::new(),

@@ -1,17 +1,17 @@
-//! `REPLICAOF`, and what it brings into the log: commands of a server that is followed, each batch with how far the
-//! cluster has come with them. Both are one mutation, so that a leader that takes over goes on exactly there.
+//! `REPLICAOF` and its log entries: batches of the source's commands, each with the replication offset it reaches.
+//! Both are one mutation, so a new leader resumes at exactly that offset.
 //!
 //! | argument of [`FOLLOW`] | meaning |
 //! |---|---|
-//! | 1 | number of the following that it belongs to |
-//! | 2 | how far the cluster has to be; else nothing of it happens |
-//! | 3 | how far it is then |
+//! | 1 | number of the replication session |
+//! | 2 | expected offset; on a mismatch nothing is applied |
+//! | 3 | offset after the batch |
 //! | 4.. | commands, as `mutation` writes them |
 //!
 //! A write that cannot be logged is represented by a [`REFUSED`] command with a reason and a count, which every
 //! cluster version can apply. From version 2 on, the catalog counts these and the commands that fail here.
 //!
-//! Keys do not expire here meanwhile: the source says when one is gone, and may have kept it alive a moment before.
+//! Keys do not expire here while replicating: the source sends the deletion, and may just have extended the TTL.
 
 use crate::catalog::{Change, Dropped, Phase, Reached, version};
 use crate::keyspace::Keyspace;

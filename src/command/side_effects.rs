@@ -1,17 +1,16 @@
-//! What is found out of a command besides what it changes, where somebody asks for it: keys that it looks for in vain,
-//! and what replicas of Redis are told.
+//! Optional side effects of a command, collected on demand: key misses, and propagation to Redis replicas.
 
 use crate::resp::{Args, Reply};
 
 use super::context::Context;
 use super::key_misses::KeyMisses;
-use super::propagation::Passing;
+use super::propagation::Propagation;
 use super::spec::Spec;
 
-/// What was seen of one command so far.
+/// The side effects of one command so far.
 pub(super) struct SideEffects {
     absent: Option<KeyMisses>,
-    passing: Option<Passing>,
+    passing: Option<Propagation>,
 }
 
 impl SideEffects {
@@ -31,7 +30,7 @@ impl SideEffects {
         let passes = context.sink.passes_on() && spec.writes();
         Box::new(SideEffects {
             absent: KeyMisses::asked_for(spec, context, args),
-            passing: passes.then(|| Passing::before(spec, context, args)),
+            passing: passes.then(|| Propagation::before(spec, context, args)),
         })
     }
 

@@ -1,39 +1,37 @@
-//! The outlet: what a command changed, for whoever asked.
+//! The change sink: collects a command's changes for listeners.
 //!
-//! The gate ([`WriteHandle`](super::WriteHandle)) notes a [`Change`] for each event that is asked for, and for no
-//! other. The runner (`command/runner.rs`) empties the outlet behind each command and hands it to
-//! the [`Listener`](crate::command::Listener) with the command and its arguments. So whoever wants
-//! to hear of changes adds the events to the listener's `asked`, its filter, and takes what comes
-//! in `changed`.
+//! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each requested event, and for no
+//! other. The runner (`command/runner.rs`) drains the sink after each command and passes the changes to
+//! the [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes,
+//! add the events to the listener's filter, `asked`, and handle them in `changed`.
 //!
 //! Invariants
-//! - Each key whose value, expiry or presence changes is named, and no other; the events are in the
-//!   order in which they happened. Several changes of a key in a row are one `Created` or `Written`.
-//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate names no key.
-//! - What changes more keys than its arguments name is one event of the whole database, on each shard
-//!   for its part. So what is noted is bounded by the length of the command.
-//! - Where nothing is asked for, nothing is kept.
+//! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the
+//!   events. Consecutive changes of a key are one `Created` or `Written`.
+//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate reports no key.
+//! - A command that changes more keys than it names is one database-wide event on each shard. So the
+//!   recorded changes are bounded by the length of the command.
+//! - If no event is requested, nothing is recorded.
 //!
-//! What `notify-keyspace-events` needs follows from the event and the command. `name` is what Redis
-//! calls the command's own event: the command's name but for a few (`SETEX` is `set`, `DECR` is
-//! `incrby`, `LMOVE` is `lpop` of one key and `rpush` of the other, as its arguments say).
+//! Keyspace notifications follow from the event and the command. `name` is Redis' event name for the
+//! command: its own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is
+//! `lpop` of one key and `rpush` of the other, depending on its arguments).
 //!
 //! | event | in Redis |
 //! |---|---|
 //! | `Created` | `new` (class `n`), then as `Written` |
 //! | `Written` | `name`, in the class of the command's group |
-//! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and their like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing of commands that take an expiry over |
+//! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
 //! | `ExpiryTaken` | `persist` (class `g`) |
-//! | `Besides` | what the command calls it, in the class of its group: what it did to a key besides what it is there for (`XADD` trims: `xtrim`) |
-//! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that leave nothing say `name` before it |
+//! | `Besides` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
+//! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
 //! | `Expired` | `expired` (class `x`) |
 //! | `Evicted` | `evicted` (class `e`) |
-//! | `Flushed`, `Swapped` | nothing; client-side caches forget the whole database |
+//! | `Flushed`, `Swapped` | nothing; client-side caches invalidate the whole database |
 //! | `Missed` | `keymiss` (class `m`) |
 //!
-//! Not done here: keys that are lent to another
-//! shard and come home, since the shard that ran the command told of them; a keyspace that another
-//! node's checkpoint replaces, which happens behind no command (`shard/replace.rs`).
+//! Not done here: keys returning from a loan to another shard, which has already reported them; a
+//! keyspace replaced by another node's checkpoint, which no command causes (`shard/replace.rs`).
 
 use crate::value::Text;
 
@@ -140,7 +138,7 @@ pub struct Change {
     pub event: Event,
 }
 
-/// What was changed since the outlet was emptied last.
+/// The changes since the sink was last drained.
 #[derive(Debug, Default)]
 pub struct ChangeSink {
     asked: Events,

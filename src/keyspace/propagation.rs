@@ -1,13 +1,13 @@
-//! What replicas of Redis are told of what has changed: commands, as they are sent.
+//! The buffer of encoded commands that propagate changes to Redis replicas.
 //!
-//! The runner (`command/runner.rs`) fills it behind each command where the listener asks for
-//! [`Events::PASSED_ON`](super::Events). Which command is told in which way stands in `command/propagation.rs`.
+//! The runner (`command/runner.rs`) fills it after each command if the listener requests
+//! [`Events::PASSED_ON`](super::Events). `command/propagation.rs` defines the form for each command.
 
 use crate::merge::Batch;
 use crate::resp::encode_command;
 use crate::version::Version;
 
-/// Commands in the order in which one shard has run what they stand for.
+/// Propagated commands, in one shard's execution order.
 #[derive(Debug, Default)]
 pub struct Propagated {
     bytes: Vec<u8>,

@@ -1,8 +1,8 @@
-//! The gate: the one way in which keys of a database change.
+//! The write handle: the only way to change a database's keys.
 //!
-//! Whatever changes a key stamps it with the version, shows its old image to the checkpoint that is
-//! being written, keeps the counts of expiries and bytes, and tells the outlet what happened. Here
-//! and in the three steps below it (`Database::open`, `enter`, `leave`) this is done once for all.
+//! Every change stamps the key with the version, passes its old image to a running checkpoint, updates
+//! the expiry and byte counts, and records an event in the change sink. This module and the three
+//! steps below it (`Database::open`, `enter`, `leave`) do that for all commands.
 
 use std::ops::{Deref, DerefMut};
 

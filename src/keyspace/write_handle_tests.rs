@@ -1,4 +1,4 @@
-//! The gate where nobody listens, for tests of this module and of those above it.
+//! A write handle without a listener, for tests of this module and those above it.
 
 use crate::value::Value;
 

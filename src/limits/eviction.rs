@@ -1,4 +1,4 @@
-//! Bounds of what is done to make room for new keys.
+//! Limits of eviction.
 
 /// Holes of fewer bytes are not looked for.
 pub const HOLES_BYTES_MIN: u64 = 16 << 20;

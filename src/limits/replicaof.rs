@@ -1,4 +1,4 @@
-//! Bounds of replication from a source.
+//! Limits of replication from a source.
 
 use super::{ARGS_MAX_VERSION_1, RDB_PART_BYTES, REQUEST_BYTES_MAX};
 

@@ -1,13 +1,13 @@
-//! The mark beside a log: during which boot of the machine it was last open, whether it was closed
-//! cleanly, and whether it held records that were acknowledged before they were on disk.
+//! The shutdown marker beside a log: the machine boot in which the log was last open, whether it was
+//! closed cleanly, and whether it held records acknowledged before fsync.
 //!
 //! A text file, replaced by rename, always synced:
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
-//! relaxed 0|1              1: written before the first record that did not wait for the disk
-//! clean 0|<n>              n > 0: closed cleanly, n names the end (frame sequence, or index + 1)
-//! lost 0|1                 1: a crash may have taken acknowledged records, and nobody else says so
+//! relaxed 0|1              1: set before the first record acknowledged without fsync
+//! clean 0|<n>              n > 0: closed cleanly, n is the end (frame sequence, or index + 1)
+//! lost 0|1                 1: a crash may have lost acknowledged records; recorded nowhere else
 //! ```
 //!
 //! Version 1 lacks the last line.
@@ -31,7 +31,7 @@ struct Content {
     lost: bool,
 }
 
-/// What the mark said when the log was opened.
+/// The marker's content when the log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) boot_changed: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Found {
     lost: bool,
 }
 
-/// The mark of an open log.
+/// The shutdown marker of an open log.
 pub(crate) struct ShutdownMarker {
     directory: PathBuf,
     content: Content,

@@ -1,10 +1,9 @@
-//! How many writes a store has taken, kept beside it: a store that lost the last of them is told
-//! from one that never had them.
+//! A count of a store's writes, kept beside it to detect that the store has lost its latest ones.
 //!
-//! fjall takes a damaged row of its journal for the torn end of it and drops all from there on, also
-//! what was synced long ago; an older vote would be believed then. The tally is written after the
-//! store, into the same place again and without a sync: a crash leaves it behind the store, never
-//! before it. Damaged or missing, it tells nothing.
+//! fjall treats a corrupt journal row as a torn tail and drops everything from there on, even rows
+//! synced long ago, which would bring back an older vote. The counter is overwritten in place after
+//! the store, without fsync: after a crash it may lag the store, but is never ahead. A corrupt or
+//! missing counter is ignored.
 //!
 //! Bytes: the count (8, little-endian), crc32 of these (4).
 

@@ -1,6 +1,6 @@
-//! The work that a script may still do. Lua's own code takes from it, too: see `guard.h`.
+//! A script's remaining work budget. Lua's C code charges it too: see `guard.h`.
 //!
-//! The work is handed out in slices. Between two of them the script can be preempted.
+//! The budget is granted in slices. The script can be preempted between them.
 
 use crate::limits::SCRIPT_WORK_SLICE;
 

@@ -1,4 +1,4 @@
-//! How a node stands in its group, and what the group takes from it.
+//! A node's Raft status, and its interface for proposals.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::error::Unavailable;
 
-/// What the group takes.
+/// Accepts proposals for the group.
 pub trait Proposer {
     fn standing(&self) -> RaftStatus;
 
@@ -17,27 +17,27 @@ pub trait Proposer {
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable>;
 }
 
-/// How this node stands in its group.
+/// This node's status in its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     pub term: u64,
     pub authority: Authority,
 }
 
-/// What every core knows of it.
+/// The part of the status that every core sees.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
     pub standing: RaftStatus,
     /// What this node has is no older than this, on the steady clock; 0 where it does not know.
     pub fresh_ms: u64,
-    pub troubles: Troubles,
+    pub troubles: Degradation,
     /// Where clients reach the leader, on a follower.
     pub leader: Option<Arc<str>>,
 }
 
 /// Why some commands are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Troubles {
+pub struct Degradation {
     /// On the leader: a voter cannot be reached.
     pub voters_missing: bool,
     /// Nothing may be written that needs room.
@@ -85,7 +85,7 @@ impl NodeStatus {
         &mut self,
         standing: RaftStatus,
         fresh_ms: u64,
-        troubles: Troubles,
+        troubles: Degradation,
         address_of: impl FnOnce(u64) -> Option<Arc<str>>,
     ) -> News {
         if standing != self.standing {
@@ -127,8 +127,8 @@ mod tests {
     #[test]
     fn the_leaders_address_is_told_once_it_is_known() {
         let mut stand = NodeStatus::default();
-        let calm = Troubles::default();
-        let missing = Troubles {
+        let calm = Degradation::default();
+        let missing = Degradation {
             voters_missing: true,
             ..calm
         };

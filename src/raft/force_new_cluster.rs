@@ -1,10 +1,10 @@
-//! A group that has lost its majority for good goes on from what one member's disk has.
+//! Recovery from permanent quorum loss: forces a new group from one member's disk.
 //!
-//! The survivor becomes the only voter of a new group, under an id that nobody has heard of. One more record
-//! behind its log says so, in a term of its own. Old members go on asking for the old id, and reach nobody
-//! here: what they may still agree on among themselves is another history.
+//! The survivor becomes the only voter, under a fresh node id. One more record at the end of its log, in a
+//! new term, says so. Old members keep addressing the old id and cannot reach it: whatever they still
+//! commit among themselves is a separate history.
 //!
-//! Not done here: whether it may be done. What a majority had acknowledged without this member is lost.
+//! Not done here: deciding whether it is safe. Writes acknowledged without this member are lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,9 +19,9 @@ use super::codec;
 use super::group::{Member, write_membership};
 use super::types::{KIND_MEMBERSHIP, KIND_NORMAL, LeaderId, StoredMembership, Vote};
 
-/// What one member's disk has of its group.
+/// The Raft state on one member's disk.
 #[derive(Debug, Clone)]
-pub struct Remains {
+pub struct SurvivorState {
     /// The last entry; `None` where there never was one.
     pub end: Option<Position>,
     /// The last payload that was proposed, where the log still has it.
@@ -29,14 +29,17 @@ pub struct Remains {
     membership: StoredMembership,
 }
 
-impl Remains {
+impl SurvivorState {
     /// Reads the log from its beginning to its end. The group must not run.
     ///
     /// # Errors
     /// As the disk, or where what it has is none of ours.
-    pub async fn of(log: &dyn Log, checkpoint: Option<&CheckpointMeta>) -> io::Result<Remains> {
+    pub async fn of(
+        log: &dyn Log,
+        checkpoint: Option<&CheckpointMeta>,
+    ) -> io::Result<SurvivorState> {
         let kept = checkpoint.map(|meta| codec::decode_kept(&meta.membership));
-        let mut remains = Remains {
+        let mut remains = SurvivorState {
             end: log.last().max(checkpoint.map(|meta| meta.position)),
             last_payload: None,
             membership: kept.transpose()?.unwrap_or_default(),

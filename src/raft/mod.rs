@@ -55,7 +55,7 @@ mod types;
 mod wire;
 
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
-pub use force_new_cluster::Remains;
+pub use force_new_cluster::SurvivorState;
 pub use group::{
     Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
     NOTHING_APPLIED, Role, State, Status, refuse_witnesses,

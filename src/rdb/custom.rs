@@ -1,8 +1,8 @@
-//! An application's value, as Redis has those of modules: a server that lacks the module says its name, and this
-//! one takes it back.
+//! Custom values in RDB, encoded as Redis module values: a server without the module reports its name, and this
+//! one reads them back.
 //!
-//! Behind the module's id, which says `quorate-v`, come the type's name, its version and its content, each behind
-//! a number that says what follows, and 0.
+//! After the module id, which spells `quorate-v`, come the type's name, version and content, each preceded by
+//! an opcode, and a final 0.
 
 use crate::value::Custom;
 

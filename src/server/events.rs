@@ -1,10 +1,10 @@
-//! Clients' connections that come and go, for who wants to hear of it.
+//! Client connect and disconnect events, for subscribers.
 
 use std::sync::{Mutex, PoisonError};
 
 use crate::limits::COMINGS_MAX;
 
-/// A client's connection, by the number that `CLIENT ID` tells.
+/// An event of the connection with this `CLIENT ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConnectionEvent {
     /// It was opened, from this address.
@@ -12,8 +12,7 @@ pub enum ConnectionEvent {
     Closed(u64),
 }
 
-/// What has come and gone since somebody looked last: in order, and how many there were behind that for which there
-/// was no room.
+/// The events since the last poll, in order, and how many later ones overflowed.
 #[derive(Debug, Default)]
 pub struct ConnectionEvents(Mutex<(Vec<ConnectionEvent>, u64)>);
 

@@ -1,5 +1,5 @@
-//! Connections that begin elsewhere and are served here: those that encrypt, once their handshakes are done,
-//! and those of the Unix socket, which one core accepts for all.
+//! Hands connections to the core that serves them: TLS connections after their handshake, and Unix socket
+//! connections, which one core accepts for all.
 
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::rt::Doorbell;
 use crate::tls::Session;
 
-/// A connection that nobody serves yet.
+/// A connection that no core serves yet.
 pub enum Handoff {
     /// By a port without TLS.
     Plain(OwnedFd),
@@ -18,7 +18,7 @@ pub enum Handoff {
     Local(OwnedFd, Arc<str>),
 }
 
-/// Where they wait for their core. Clones share it.
+/// Connections waiting for their core. Clones share it.
 #[derive(Clone, Default)]
 pub struct HandoffQueue(Arc<Waiting>);
 

@@ -1,4 +1,4 @@
-//! What replicas of Redis are told of this shard's changes.
+//! Propagates this shard's changes to Redis replicas.
 
 use crate::keyspace::Propagated;
 

@@ -1,8 +1,8 @@
-//! Values of an application's own types, as Redis' modules have them.
+//! Values of an application's custom types, like Redis module types.
 //!
-//! Of such a value the engine knows its type's name, how large it is, and how it is written down and read back.
-//! So it lies under a key as any other does: it expires, travels between shards and nodes, and stands in
-//! checkpoints. What it means, the application's own commands know alone (`command/custom.rs`).
+//! The engine knows such a value's type name, its size, and how to serialize and deserialize it. So it behaves
+//! like any other value: it expires, moves between shards and nodes, and is stored in checkpoints. Only the
+//! application's custom commands interpret it (`command/custom.rs`).
 
 use std::any::Any;
 use std::cell::Cell;
@@ -13,7 +13,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use super::field::{ImageError, ImageReader, put_field};
 use super::{Kind, Structure, Type, Value};
 
-/// What an application keeps in a value.
+/// The application's data in a value.
 pub trait Held: Any + Send {
     /// Appends what its type reads back: equal states give equal bytes, on every replica.
     fn write(&self, out: &mut Vec<u8>);
@@ -33,7 +33,7 @@ pub trait Held: Any + Send {
 /// The bytes are none.
 pub type Read = fn(u32, &[u8]) -> Result<Box<dyn Held>, String>;
 
-/// A type of an application's values.
+/// A custom value type.
 #[derive(Debug)]
 pub struct CustomType {
     /// What `TYPE` answers.
@@ -110,7 +110,7 @@ impl Held for Carried {
     }
 }
 
-/// A value of an application's own type.
+/// A value of a custom type.
 pub struct Custom {
     of: &'static CustomType,
     held: Box<dyn Held>,

@@ -1,4 +1,4 @@
-//! Arguments as numbers, with Redis' errors where they are none.
+//! Parses numeric arguments, with Redis' errors.
 
 use std::ops::Range;
 

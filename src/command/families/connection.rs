@@ -1,5 +1,4 @@
-//! Commands on the connection itself. The node answers them from the session; what stands here is
-//! what they are.
+//! Specs of the connection commands. The node answers them from the session.
 
 use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 

@@ -1,5 +1,4 @@
-//! Transactions: what their commands are. The session queues, the node proposes the whole as one
-//! mutation.
+//! Specs of the transaction commands. The session queues, and the node proposes one mutation.
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 

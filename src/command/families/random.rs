@@ -1,4 +1,4 @@
-//! Random members: which indexes of a collection are drawn.
+//! Random sampling of a collection's indexes.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! What the table says of scripts and functions.
+//! Specs of the script and function commands.
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 

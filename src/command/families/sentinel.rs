@@ -1,4 +1,4 @@
-//! What clients ask that are set up for Redis' Sentinel: who leads. Every node answers from its own view.
+//! Specs of Sentinel's leader discovery commands. Every node answers from its own view.
 
 use crate::command::spec::{Flags, Spec};
 

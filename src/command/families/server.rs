@@ -1,4 +1,4 @@
-//! Commands on the node: what they are. The node answers them.
+//! Specs of the server commands. The node answers them.
 
 use crate::command::spec::{Category, Flags, Group, Spec};
 

@@ -1,4 +1,4 @@
-//! A second keyspace that is told what replicas of Redis are, and holds the same.
+//! A second keyspace that applies the propagated commands and must stay equal.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{Scene, keyspaces};
 /// What a key holds, in texts that do not depend on how it came about; and its expiry.
 type Held = (Vec<Vec<u8>>, u64);
 
-/// A server that follows a [`Scene`].
+/// A replica of a [`Scene`].
 pub struct Replica(Scene);
 
 impl Replica {

@@ -90,7 +90,7 @@ use futures::future::LocalBoxFuture;
 use self::state::{Operation, State};
 use crate::error::Fatal;
 use crate::rt;
-use preallocator::{Preallocator, Workshop};
+use preallocator::{Preallocator, SegmentPool};
 
 use super::directory::DirectoryLock;
 use super::shutdown_marker::ShutdownMarker;
@@ -122,7 +122,7 @@ impl SegmentLog {
         let mut recovered = recovery::recover(directory, found, progress)?;
         let writing = |error| Fatal::io("writing to", directory, error);
 
-        let mut workshop = Workshop {
+        let mut workshop = SegmentPool {
             directory: directory.to_owned(),
             segment_bytes: options.segment_bytes,
             spares: preallocator::spares_in(
@@ -187,7 +187,7 @@ impl Drop for SegmentLog {
 }
 
 /// Makes a cut final and takes segments without use out of the way, before anything is written.
-fn settle(recovered: &mut recovery::Recovered, workshop: &mut Workshop) -> io::Result<()> {
+fn settle(recovered: &mut recovery::Recovered, workshop: &mut SegmentPool) -> io::Result<()> {
     let files = |segments: &[std::sync::Arc<file::SegmentFile>]| -> Vec<_> {
         segments
             .iter()

@@ -1,5 +1,5 @@
-//! The thread that makes segments ready ahead of need and takes back the purged ones, so that no
-//! executor ever fills a file with zeros.
+//! The thread that preallocates segments and recycles purged ones, so that no executor ever
+//! zero-fills a file.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -33,15 +33,15 @@ enum Job {
     },
 }
 
-/// What the thread works on; also used directly while the log opens.
-pub(super) struct Workshop {
+/// The thread's state; also used directly while the log opens.
+pub(super) struct SegmentPool {
     pub(super) directory: PathBuf,
     pub(super) segment_bytes: u64,
     pub(super) spares: VecDeque<PathBuf>,
     pub(super) faults: Option<Faults>,
 }
 
-impl Workshop {
+impl SegmentPool {
     /// Makes the segment `sequence`, out of a spare file where there is one. The file has its
     /// final name, on disk, only once its header and zeros are.
     pub(super) fn prepare(
@@ -97,7 +97,7 @@ pub(super) struct Preallocator {
 }
 
 impl Preallocator {
-    pub(super) fn start(workshop: Workshop) -> io::Result<Self> {
+    pub(super) fn start(workshop: SegmentPool) -> io::Result<Self> {
         let (jobs, inbox) = bounded(JOBS_MAX);
         let stopping = Arc::new(AtomicBool::new(false));
         let thread = std::thread::Builder::new()
@@ -154,7 +154,7 @@ impl Drop for Preallocator {
     }
 }
 
-fn work(mut workshop: Workshop, inbox: &Receiver<Job>, stopping: &AtomicBool) {
+fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
     while let Ok(job) = inbox.recv() {
         // An answer that nobody waits for any more is fine: the log is being dropped.
         match job {

@@ -1,17 +1,16 @@
-//! Who has an entry: what a write at `all`, WAIT and WAITAOF wait for.
+//! Replication acknowledgements: what writes at `all`, WAIT and WAITAOF wait for.
 //!
-//! A write at `all` is proposed and applied like any other. Only its reply waits, in its place among the
-//! replies of its connection.
+//! A write at `all` is proposed and applied like any other. Only its reply is delayed, in order with the
+//! other replies of its connection.
 //!
-//! The leader knows how much of its log each member has, on disk if the entry was to be synced. What waits
-//! on this node is in one list. While that is not empty, one task looks at what the leader knows: here if
-//! this node leads, otherwise by one call at a time, which the leader answers as soon as something has
-//! changed.
+//! The leader knows each member's matched index, which is on disk if the entry required fsync. This node's
+//! waiters are in one list. While it is not empty, one task polls the leader's state: locally on the leader,
+//! otherwise with one RPC at a time, which the leader answers as soon as something changes.
 //!
 //! Invariants
-//! - Only a reply waits here. What is proposed, applied and answered besides goes on.
-//! - Everything that waits has a deadline.
-//! - A witness has no copy, and nobody waits for it.
+//! - Only replies wait here. Other proposals, applies and replies continue.
+//! - Every waiter has a deadline.
+//! - A witness has no copy of the data and is never waited for.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -90,8 +89,8 @@ struct Wait {
     found: oneshot::Sender<Found>,
 }
 
-/// Lives on the Raft core.
-pub struct Copies {
+/// Tracks waiters for acknowledgements, on the Raft core.
+pub struct Acks {
     group: Group,
     log: Rc<dyn Log>,
     transport: Option<Transport>,
@@ -109,9 +108,9 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// How late an answer of the leader may be: it has other things to do.
 const ANSWERS_LATE: Duration = Duration::from_millis(200);
 
-impl Copies {
-    pub fn new(group: Group, log: Rc<dyn Log>, transport: Option<Transport>) -> Copies {
-        Copies {
+impl Acks {
+    pub fn new(group: Group, log: Rc<dyn Log>, transport: Option<Transport>) -> Acks {
+        Acks {
             group,
             log,
             transport,

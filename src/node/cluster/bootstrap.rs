@@ -1,17 +1,16 @@
-//! How a cluster begins among nodes that have found each other, without a list of them.
+//! Cluster bootstrap among nodes that have discovered each other, without a static member list.
 //!
-//! Some node becomes the founder: it promises itself to itself, and asks the others to promise themselves to it.
-//! Once as many have as are expected, itself among them, it begins the cluster with these. A promise is on disk
-//! before it is told, and a node has one at a time. So each node counts for one founder, and there can be no second
-//! cluster before twice as many new nodes are there as are expected.
+//! A candidate founder promises its vote to itself and requests promises from the others. Once it has the expected
+//! number, its own included, it bootstraps the cluster with those nodes. A promise is persisted before it is sent,
+//! and a node holds one at a time. So each node counts for one founder, and a second cluster needs twice the
+//! expected number of new nodes.
 //!
-//! Where several want to be the founder, the one with the lowest id wins: the others give up, and whoever was
-//! promised to one that has given up is free again. Nobody else can free a node: a founder that does not answer may
-//! have begun its cluster.
+//! Among competing founders the lowest id wins: the others withdraw, which releases the nodes promised to them.
+//! Nothing else releases a node: an unreachable founder may have bootstrapped its cluster.
 //!
 //! | first byte of a call | then | answer |
 //! |---|---|---|
-//! | 42 promise | id u64 of the founder who asks for a promise; 0: nobody does | 0, id u64 of the node, 1 where it is a member of a cluster, id u64 of whom it has promised itself to or 0, its address |
+//! | 42 promise | id u64 of the requesting founder; 0: query only | 0, id u64 of the node, 1 if it is a cluster member, id u64 of its promised founder or 0, its address |
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -39,7 +38,7 @@ const JOINS: u64 = u64::MAX;
 /// A node that has the lowest id and does nothing is waited for so many tries; then the next one is the founder.
 const TRIES_PER_RANK: u32 = 15;
 
-/// Whom this node has promised itself to, on its disk.
+/// This node's persisted bootstrap vote.
 pub struct Promise {
     meta: Rc<Meta>,
     /// 0: nobody.

@@ -1,5 +1,4 @@
-//! Nodes that begin at the same time, in any order of their steps: a model of `bootstrap.rs` whose decisions are the
-//! real ones.
+//! Concurrent bootstrap in any interleaving: a model of `bootstrap.rs` that uses its real decision logic.
 
 use super::*;
 

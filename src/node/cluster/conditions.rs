@@ -1,5 +1,5 @@
-//! Conditions that begin and end. Each is told once; one that comes again soon is counted instead, and one
-//! that then lasts is told after all.
+//! Rate-limited reporting of conditions that begin and end. Each is logged once; a quick recurrence is only
+//! counted, unless it then persists.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ const QUIET_MS: u64 = 60_000;
 /// One that was counted is told when it lasts so long.
 const LASTS_MS: u64 = 5000;
 
-/// What there is to tell.
+/// A transition to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum Transition {
     /// It has begun; so often it had before, untold.
     Begins { untold: u32 },
     /// It is over, and its beginning was told.
@@ -29,7 +29,7 @@ pub fn again(times: u32) -> String {
 }
 
 #[derive(Debug, Default)]
-struct Trouble {
+struct ConditionState {
     /// While it lasts.
     since_ms: Option<u64>,
     is_told: bool,
@@ -38,19 +38,19 @@ struct Trouble {
     untold: u32,
 }
 
-/// By what they are.
+/// The state of each condition, by key.
 #[derive(Debug)]
-pub struct Troubles<K>(BTreeMap<K, Trouble>);
+pub struct Conditions<K>(BTreeMap<K, ConditionState>);
 
-impl<K> Default for Troubles<K> {
+impl<K> Default for Conditions<K> {
     fn default() -> Self {
-        Troubles(BTreeMap::new())
+        Conditions(BTreeMap::new())
     }
 }
 
-impl<K: Ord> Troubles<K> {
+impl<K: Ord> Conditions<K> {
     /// To be called again and again, whether it is so or not.
-    pub fn follow(&mut self, what: K, is_so: bool, now_ms: u64) -> Option<Turn> {
+    pub fn follow(&mut self, what: K, is_so: bool, now_ms: u64) -> Option<Transition> {
         if !is_so && !self.0.contains_key(&what) {
             return None;
         }
@@ -61,7 +61,7 @@ impl<K: Ord> Troubles<K> {
             if let Some(since_ms) = trouble.since_ms.take() {
                 let after_ms = now_ms.saturating_sub(since_ms);
                 if std::mem::take(&mut trouble.is_told) {
-                    return Some(Turn::Ends { after_ms });
+                    return Some(Transition::Ends { after_ms });
                 }
                 trouble.untold += 1;
             }
@@ -70,7 +70,7 @@ impl<K: Ord> Troubles<K> {
             } else {
                 std::mem::take(&mut trouble.untold)
             };
-            return (times > 0).then_some(Turn::Repeated { times });
+            return (times > 0).then_some(Transition::Repeated { times });
         }
         let since_ms = *trouble.since_ms.get_or_insert(now_ms);
         let lasts = now_ms.saturating_sub(since_ms) >= LASTS_MS;
@@ -80,7 +80,7 @@ impl<K: Ord> Troubles<K> {
         trouble.is_told = true;
         trouble.told_ms = Some(now_ms);
         let untold = std::mem::take(&mut trouble.untold);
-        Some(Turn::Begins { untold })
+        Some(Transition::Begins { untold })
     }
 
     /// Since when it lasts.
@@ -100,12 +100,15 @@ mod tests {
 
     #[test]
     fn what_repeats_is_counted() {
-        let mut troubles = Troubles::default();
+        let mut troubles = Conditions::default();
         let mut follow = |is_so, now_ms| troubles.follow("gone", is_so, now_ms);
         assert_eq!(follow(false, 0), None);
-        assert_eq!(follow(true, 1000), Some(Turn::Begins { untold: 0 }));
+        assert_eq!(follow(true, 1000), Some(Transition::Begins { untold: 0 }));
         assert_eq!(follow(true, 1100), None);
-        assert_eq!(follow(false, 3000), Some(Turn::Ends { after_ms: 2000 }));
+        assert_eq!(
+            follow(false, 3000),
+            Some(Transition::Ends { after_ms: 2000 })
+        );
         for second in 4..10 {
             assert_eq!(follow(true, second * 1000), None);
             assert_eq!(follow(false, second * 1000 + 500), None);
@@ -113,13 +116,19 @@ mod tests {
         // One that lasts is told, however soon it came.
         assert_eq!(follow(true, 20_000), None);
         assert_eq!(follow(true, 24_999), None);
-        assert_eq!(follow(true, 25_000), Some(Turn::Begins { untold: 6 }));
-        assert_eq!(follow(false, 30_000), Some(Turn::Ends { after_ms: 10_000 }));
+        assert_eq!(follow(true, 25_000), Some(Transition::Begins { untold: 6 }));
+        assert_eq!(
+            follow(false, 30_000),
+            Some(Transition::Ends { after_ms: 10_000 })
+        );
         assert_eq!(follow(true, 31_000), None);
         assert_eq!(follow(false, 32_000), None);
         assert_eq!(follow(false, 84_999), None);
-        assert_eq!(follow(false, 85_000), Some(Turn::Repeated { times: 1 }));
+        assert_eq!(
+            follow(false, 85_000),
+            Some(Transition::Repeated { times: 1 })
+        );
         assert_eq!(follow(false, 86_000), None);
-        assert_eq!(follow(true, 90_000), Some(Turn::Begins { untold: 0 }));
+        assert_eq!(follow(true, 90_000), Some(Transition::Begins { untold: 0 }));
     }
 }

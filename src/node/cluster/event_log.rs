@@ -1,15 +1,15 @@
-//! What an operator reads of the cluster in a node's log: a line for each thing that happens, with addresses.
+//! The cluster event log: one line for operators per event, with addresses.
 //!
-//! About ten times a second a node looks at how its group stands, and tells what has changed. Who leads, and
-//! who belongs to the cluster, is told by every node; who cannot be reached or is behind, by the leader, as
-//! only that one knows. What repeats is counted, see `troubles`.
+//! About ten times a second a node samples its Raft state and logs what changed. Every node logs leader and
+//! membership changes; only the leader knows and logs unreachable and lagging members. Recurrences are
+//! counted, see `conditions`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::raft::{MemberState, Role, State};
 
-use super::conditions::{Troubles, Turn, again};
+use super::conditions::{Conditions, Transition, again};
 
 /// A node that has been without a leader for so long says so. Most elections take less.
 const LEADERLESS_MS: u64 = 1000;
@@ -19,14 +19,14 @@ const LEADERLESS_MS: u64 = 1000;
 const BEHIND_MS: u64 = 5000;
 const CAUGHT_UP_MS: u64 = 1000;
 
-/// A line for people.
+/// A log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     pub is_warning: bool,
     pub text: String,
 }
 
-/// What is looked at.
+/// One sample of the Raft state.
 pub struct Look<'l> {
     pub state: &'l State,
     /// Whether there is a connection to a member, or from it.
@@ -36,7 +36,7 @@ pub struct Look<'l> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Trouble {
+enum Condition {
     NoMajority,
     Gone(u64),
     Behind(u64),
@@ -51,7 +51,7 @@ struct Leader {
     heard_ms: u64,
 }
 
-/// What was told so far. On the Raft core.
+/// What has been logged so far. On the Raft core.
 pub struct EventLog {
     /// How long a leader may be silent before another one is elected.
     lease_ms: u64,
@@ -63,7 +63,7 @@ pub struct EventLog {
     is_leaderless: bool,
     /// Since when this node has known no leader, or has led.
     since_ms: [Option<u64>; 2],
-    troubles: Troubles<Trouble>,
+    troubles: Conditions<Condition>,
     /// Where the leader's log ended, and when.
     ends: VecDeque<(u64, u64)>,
     lines: Vec<Line>,
@@ -78,7 +78,7 @@ impl EventLog {
             leader: None,
             is_leaderless: false,
             since_ms: [None; 2],
-            troubles: Troubles::default(),
+            troubles: Conditions::default(),
             ends: VecDeque::new(),
             lines: Vec::new(),
         }
@@ -264,8 +264,8 @@ impl EventLog {
         let others: Vec<&MemberState> = others.collect();
         let is_member = |id: &u64| state.members.iter().any(|one| one.member.id == *id);
         self.troubles.retain(|trouble| match trouble {
-            Trouble::NoMajority => true,
-            Trouble::Gone(id) | Trouble::Behind(id) => is_member(id),
+            Condition::NoMajority => true,
+            Condition::Gone(id) | Condition::Behind(id) => is_member(id),
         });
         self.note_end(state.last_index.unwrap_or(0), now_ms);
         for other in others {
@@ -274,9 +274,9 @@ impl EventLog {
         }
         match self
             .troubles
-            .follow(Trouble::NoMajority, !state.has_quorum, now_ms)
+            .follow(Condition::NoMajority, !state.has_quorum, now_ms)
         {
-            Some(Turn::Begins { untold }) => {
+            Some(Transition::Begins { untold }) => {
                 let voters = state.members.iter().filter(|one| one.is_voter);
                 let text = format!(
                     "quorum lost: no majority of the {} voters is reachable; writes are blocked",
@@ -284,10 +284,10 @@ impl EventLog {
                 );
                 self.warn(text + &before(untold));
             }
-            Some(Turn::Ends { after_ms }) => {
+            Some(Transition::Ends { after_ms }) => {
                 self.tell(format!("quorum restored after {}", lasted(after_ms)));
             }
-            Some(Turn::Repeated { times }) => {
+            Some(Transition::Repeated { times }) => {
                 self.warn(format!("quorum lost {} within a minute", again(times)));
             }
             None => {}
@@ -296,21 +296,21 @@ impl EventLog {
 
     fn follow_one(&mut self, look: &Look<'_>, other: &MemberState, is_there: bool) {
         let (id, address, now_ms) = (other.member.id, &other.member.address, look.now_ms);
-        match self.troubles.follow(Trouble::Gone(id), !is_there, now_ms) {
-            Some(Turn::Begins { untold }) => {
+        match self.troubles.follow(Condition::Gone(id), !is_there, now_ms) {
+            Some(Transition::Begins { untold }) => {
                 let why = silence(look, id);
                 self.warn(format!(
                     "{address} is unreachable: it {why}{}",
                     before(untold)
                 ));
             }
-            Some(Turn::Ends { after_ms }) => {
+            Some(Transition::Ends { after_ms }) => {
                 self.tell(format!(
                     "{address} is reachable again after {}",
                     lasted(after_ms)
                 ));
             }
-            Some(Turn::Repeated { times }) => {
+            Some(Transition::Repeated { times }) => {
                 self.warn(format!(
                     "{address} was unreachable {} within a minute",
                     again(times)
@@ -319,20 +319,20 @@ impl EventLog {
             None => {}
         }
         let has = other.matched_index.unwrap_or(0);
-        let was_behind = self.troubles.since_ms(&Trouble::Behind(id)).is_some();
+        let was_behind = self.troubles.since_ms(&Condition::Behind(id)).is_some();
         let age_ms = if was_behind { CAUGHT_UP_MS } else { BEHIND_MS };
         let lacks = is_there
             && self
                 .end_before(now_ms.saturating_sub(age_ms))
                 .is_some_and(|end| has < end);
-        match self.troubles.follow(Trouble::Behind(id), lacks, now_ms) {
-            Some(Turn::Begins { .. }) => {
+        match self.troubles.follow(Condition::Behind(id), lacks, now_ms) {
+            Some(Transition::Begins { .. }) => {
                 let lacks = look.state.last_index.unwrap_or(0).saturating_sub(has);
                 self.tell(format!(
                     "{address} is lagging by {lacks} entries and catching up"
                 ));
             }
-            Some(Turn::Ends { after_ms }) if is_there => {
+            Some(Transition::Ends { after_ms }) if is_there => {
                 self.tell(format!("{address} caught up after {}", lasted(after_ms)));
             }
             _ => {}

@@ -24,7 +24,7 @@ use crate::rt;
 
 use super::bootstrap::Promise;
 use super::cluster_id::{self, ClusterId};
-use super::membership_rpc::{Answering, CHANGE, HELLO, Introduction, LOG_END, candidacy};
+use super::membership_rpc::{CHANGE, HELLO, Introduction, LOG_END, MembershipRpc, candidacy};
 use super::rpc::Rpc;
 use super::{membership_rpc, removal, rpc};
 
@@ -261,7 +261,7 @@ pub struct Cluster {
 impl Cluster {
     /// Answers the other nodes from now on, and brings this one to where it is to be.
     pub fn enter(self: Rc<Self>, beginning: Beginning, is_behind: bool) {
-        let answering = Rc::new(Answering(self.clone()));
+        let answering = Rc::new(MembershipRpc(self.clone()));
         self.rpc.transport.serve(&self.rpc.group, answering);
         if is_behind {
             rt::spawn(self.clone().vote_once_caught_up());

@@ -1,14 +1,14 @@
-//! What nodes say to each other about membership, and how the other nodes' calls are answered.
+//! Membership RPCs: their wire format and their handlers.
 //!
 //! | first byte of a call | then | answer |
 //! |---|---|---|
-//! | 3 hello | | 0, node id u64, 1 where it is a member of a cluster already, cluster id u64 or 0, newest version that it speaks u16, 1 where it is a witness, its zone |
-//! | 4 admit | node id u64, 1 where it has begun without data + 2 where it is a witness, length of its zone u8, its zone, its address | 0 it is a voter, or what is said in `rpc` |
-//! | 5 change | the words behind `RAFT` | 0, or what is said in `rpc` |
-//! | 42 | see `founding` | |
+//! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
+//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness, length of its zone u8, its zone, its address | 0 it is a voter, or an error as in `rpc` |
+//! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
+//! | 42 | see `bootstrap` | |
 //! | 9 log end | | 0, then term, leader and index of its last entry, u64 each, if it has one |
 //!
-//! Any other call is `rpc`'s.
+//! `rpc` handles all other calls.
 
 use std::rc::Rc;
 
@@ -30,7 +30,7 @@ pub const ADMIT: u8 = 4;
 pub const CHANGE: u8 = 5;
 pub const LOG_END: u8 = 9;
 
-/// What a node says of itself to whoever asks.
+/// A node's reply to `hello`.
 pub struct Introduction {
     pub node_id: u64,
     /// It belongs to some cluster, this one or another.
@@ -118,10 +118,10 @@ pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool)> {
     Some((node, flags & NEW != 0))
 }
 
-/// Answers the other nodes' calls.
-pub struct Answering(pub(in crate::node) Rc<Cluster>);
+/// Handles the peers' RPCs.
+pub struct MembershipRpc(pub(in crate::node) Rc<Cluster>);
 
-impl PeerHandler for Answering {
+impl PeerHandler for MembershipRpc {
     fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         let cluster = self.0.clone();
         match request.first() {

@@ -1,10 +1,10 @@
-//! A node that hears no leader may have been removed meanwhile, or its cluster may have begun anew without it. Or
-//! a witness knows of entries that nobody has who is there: then none of them can lead.
-//! It asks the others, and says so: nothing else would tell whoever looks for the reason.
+//! Removal detection. A node without a leader may have been removed, or its cluster recovered without it. Or a
+//! witness has seen entries that no reachable node has, so none can be elected. The node queries its peers and
+//! logs the cause, which nothing else would reveal.
 //!
 //! | first byte of a call | then | answer |
 //! |---|---|---|
-//! | 23 do I belong | node id u64, cluster id u64 | 0, 1 where the node is a member; or what is said in `rpc` |
+//! | 23 am I a member | node id u64, cluster id u64 | 0, 1 if the node is a member; or an error as in `rpc` |
 
 use std::rc::Weak;
 use std::time::Duration;

@@ -1,29 +1,29 @@
-//! What nodes ask of each other beside Raft's own requests: batches for the leader, read indexes.
+//! RPCs between nodes besides Raft's own: forwarded batches, read indexes.
 //!
 //! | first byte of a call | then | answer |
 //! |---|---|---|
 //! | 1 forward | term u64, 1 to be synced or 3 by every voter, batches laid out as an entry | 0 done |
-//! | 2 read index | whom the asking node follows: term u64, leader u64; older versions leave it out | 0, index u64 |
-//! | 3 to 5, 9 | membership, see `answering` | |
+//! | 2 read index | the caller's leader: term u64, leader u64; older versions omit it | 0, index u64 |
+//! | 3 to 5, 9 | membership, see `membership_rpc` | |
 //! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, points: index u64, slice u64, digest |
-//! | 7 copies | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
+//! | 7 acks | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
 //! | 8 sync | index u64 | 0: applied that far, and on disk |
-//! | 10, 11, 14, 15 | pub/sub, see `relay` | |
+//! | 10, 11, 14, 15 | pub/sub, see `pubsub::relay` | |
 //! | 12 | see `presence` | |
 //! | 13 | see `touches` | |
 //! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
-//! | 23 | see `estranged` | |
-//! | 72 | see `node::eventual` | |
-//! | 24 serve | what the clients of a node that cannot serve ask, see `order::proxy` | 0, the replies |
+//! | 23 | see `removal` | |
+//! | 72 | see `eventual::sync` | |
+//! | 24 serve | client requests proxied by a degraded node, see `order::proxy` | 0, the replies |
 //!
-//! All numbers are little-endian. An answer's first byte is 0, or says why there is none:
+//! All numbers are little-endian. An answer's first byte is 0, or an error:
 //!
 //! | first byte | meaning |
 //! |---|---|
-//! | 1 | this node does not lead; nothing was done; the leader's address may follow |
-//! | 2 | nobody can tell |
+//! | 1 | not the leader; nothing was done; the leader's address may follow |
+//! | 2 | outcome unknown |
 //! | 3 | the text that follows |
-//! | 4 | a voter cannot be reached, and all were needed |
+//! | 4 | a voter is unreachable, and all were required |
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -49,7 +49,7 @@ pub use crate::raft::answer::{done, ok, text, text_of};
 use crate::raft::{Allegiance, CallError, Group, Member, MemberState, Transport};
 use crate::rt::{self, net};
 
-use super::acks::Copies;
+use super::acks::Acks;
 use super::digests::{self, Digests, Told};
 use super::presence::WHO_IS_THERE;
 use super::touches::{TOUCHED, Touches};
@@ -76,13 +76,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// Bytes of a forward call before its batches.
 const FORWARD_BYTES: usize = 10;
 
-/// Passes on what this node cannot do by itself.
+/// Forwards what this node cannot do locally.
 pub struct Rpc {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub transport: Transport,
     pub digests: Rc<Digests>,
-    pub copies: Rc<Copies>,
+    pub copies: Rc<Acks>,
     pub relay: Rc<Relay>,
     pub eventual: Rc<Exchange>,
     pub touches: Touches,

@@ -1,7 +1,7 @@
-//! How the sequencer makes an entry of what waits, here and from other nodes.
+//! How the sequencer builds a log entry from queued local and forwarded batches.
 //!
-//! Neither holds the other up: this node's own batches get half of an entry, and the others' get the rest. A
-//! batch too large for that has an entry to itself; whose turn that is changes with every entry.
+//! Neither starves the other: local batches get half of an entry, forwarded ones the rest. A batch too
+//! large for its share gets an entry to itself; the two sides alternate in that with every entry.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -1,15 +1,15 @@
-//! Room for what comes: how full the memory is, and which keys go with the next entry.
+//! Eviction: tracks memory usage and picks the keys that the next entry evicts.
 //!
-//! The leader alone decides. Its shards look for keys that may go and hand them in here; an entry takes as
-//! many of them as its writes need, in a part before them. Followers remove what the log says.
+//! Only the leader decides. Its shards submit candidates; an entry evicts as many as its writes need, in a
+//! part that precedes them. Followers evict what the log says.
 //!
 //! Invariants
-//! - Nothing is removed while memory is below the limit.
-//! - A key that was changed after it was chosen stays: its version goes with it.
-//! - What waits here is bounded by what is asked for, and forgotten when it is old: who was chosen a while
-//!   ago may have been used since.
+//! - Nothing is evicted while memory is below the limit.
+//! - A key changed after its selection is kept: the eviction carries its version.
+//! - The candidate pool is bounded by demand, and old candidates are dropped: they may have been accessed
+//!   since.
 //!
-//! Not done here: which keys a shard hands in (`keyspace::Victim`), and whose limit it is (`raft_core`).
+//! Not done here: how a shard selects candidates (`keyspace::Victim`), and which limit applies (`raft_core`).
 
 use crate::clock;
 use crate::command::{EVICT, mutation};
@@ -34,7 +34,7 @@ const HOLES_SHARE_MAX: u64 = 4;
 /// entry is free a little after it was committed, and would be counted twice.
 const STEP_SHARE: u64 = 64;
 
-/// The Raft core's view of the memory.
+/// The Raft core's view of memory usage.
 #[derive(Debug, Default)]
 pub struct Eviction {
     usage: MemoryUsage,

@@ -1,14 +1,14 @@
-//! When the next entry follows the one before.
+//! Group commit: when to propose the next entry.
 //!
-//! An entry costs every node a write, a sync and two messages, so fewer and larger ones are better.
+//! An entry costs every node a write, an fsync and two messages, so fewer and larger ones are better.
 //!
-//! - A node that is alone proposes the next entry as soon as the last write has ended.
-//! - In a cluster, an entry is committed some time after it was written here. Where that time is short beside
-//!   the write, as between machines of one rack, the next entry waits for it. Where it is long, as between
-//!   sites, the next entry leaves at once.
-//! - After a commit, clients get their replies and ask again. An entry that left at once would miss them, and
-//!   two halves of the clients would take turns. So it waits for as many commands as were just answered, for
-//!   half of an entry's time at most. One client alone waits for nobody.
+//! - A single node proposes the next entry as soon as the last write completes.
+//! - In a cluster, an entry commits some time after the local write. If that delay is short relative to the
+//!   write, as within a rack, the next entry waits for the commit. If it is long, as between sites, the next
+//!   entry is proposed at once.
+//! - After a commit, clients get their replies and send again. An immediate entry would miss them and split
+//!   the clients into two alternating halves. So it waits for as many commands as were just answered, for at
+//!   most half an entry's latency. A single client never waits.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::clock::usual;
 /// The next entry waits for more commands for one part in so many of an entry's usual time.
 const COLLECTING_SHARE: u32 = 2;
 
-/// What the leader's entries take. One at a time is measured.
+/// The latency of the leader's entries, sampled one at a time.
 #[derive(Default)]
 pub struct GroupCommit {
     measured: Option<Measured>,

@@ -1,7 +1,7 @@
-//! Clients of other nodes, which this one serves as its own: see `proxy`.
+//! Serves clients that other nodes proxy to this one: see `proxy`.
 //!
-//! Their commands stand in the queue as a batch of a core that there is not. The shards' replies to it come
-//! here, and leave together.
+//! Their commands are queued as a batch of a virtual core. The shards' replies are collected here and
+//! returned together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub const ELSEWHERE: usize = usize::MAX;
 /// What numbers that stand for a call have, and those of connections have not.
 const GUEST: u64 = 1 << 63;
 
-/// Answers what other nodes ask for their clients.
+/// Answers proxied requests.
 #[derive(Default)]
 pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, Proxied>>,

@@ -1,4 +1,4 @@
-//! How long a batch may wait, and what its clients are told when that is over.
+//! Timeouts of queued batches, and the errors that their clients get.
 
 use crate::error::Unavailable;
 use crate::limits::{

@@ -1,10 +1,10 @@
-//! Why a node cannot serve all that it is asked, and what it does about it.
+//! Degraded states, in which a node cannot serve every request, and its response to each.
 //!
-//! - Its disk is full. The log waits for room, and goes on then. Meanwhile the node leaves the lead to another
-//!   one. It applies only what it has logged, so the leader serves its clients: see `order::proxy`.
-//! - Its disk is stalled. The same holds in a cluster; a single node just waits.
-//! - It was away, or had no room, and has not caught up with what was written since. The same holds.
-//! - Its log has failed: see [`Group::failure`].
+//! - Disk full. The log waits for space, then resumes. Meanwhile the node transfers leadership. It applies only
+//!   what it has logged, so it proxies its clients to the leader: see `order::proxy`.
+//! - Disk stalled. The same applies in a cluster; a single node just waits.
+//! - Catching up after downtime or a full disk. The same applies.
+//! - Log failure: see [`Group::failure`].
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ const TOLD_EVERY: Duration = Duration::from_secs(5);
 /// How often it looks for a leader to ask.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// In what condition a node is.
+/// A node's degraded state, if any.
 #[derive(Default)]
 pub struct Condition {
     /// Much was written while the node was away.

@@ -11,7 +11,7 @@
 //! - Another node's checkpoint changes nothing here before all of it lies on this node's disk.
 //!
 //! Not done here: agreement itself (`crate::raft`), what nodes ask of each other (`cluster`), the
-//! core's turns (`turn`).
+//! core's event loop (`event_loop`).
 
 #[cfg(test)]
 mod apply_tests;
@@ -67,8 +67,8 @@ use crate::pubsub::Relay;
 use crate::raft::{Group, Member};
 use crate::rt;
 
-use super::cluster::acks::{Copies, Need, Want};
-use super::raft_status::{Authority, News, NodeStatus, Proposer, RaftStatus, Troubles};
+use super::cluster::acks::{Acks, Need, Want};
+use super::raft_status::{Authority, Degradation, News, NodeStatus, Proposer, RaftStatus};
 
 use catalog::CatalogKeeper;
 use degraded::Condition;
@@ -94,7 +94,7 @@ pub struct Raft {
     pub catalog: CatalogKeeper,
     pub memory: MemoryKeeper,
     pub reports: Reports,
-    pub copies: Rc<Copies>,
+    pub copies: Rc<Acks>,
     /// Set once when everything in the log was applied and a leader is known.
     pub recovered: Rc<Cell<bool>>,
     pub backend: &'static str,
@@ -222,7 +222,7 @@ impl Raft {
             true => self.sequencer.is_memory_full(),
             false => self.memory.is_full.get(),
         };
-        let troubles = Troubles {
+        let troubles = Degradation {
             voters_missing,
             is_memory_full,
             memory_limit_bytes: self.memory.limit().0,

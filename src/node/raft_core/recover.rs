@@ -25,7 +25,7 @@ use crate::log::meta::Meta;
 use crate::node::cluster::membership::{self, draw_id};
 use crate::node::cluster::survey;
 use crate::node::order::entry;
-use crate::raft::{CheckpointMeta, Member, Remains};
+use crate::raft::{CheckpointMeta, Member, SurvivorState};
 use crate::rt::{self, Doorbell, Parker, Placement, Ring};
 
 use super::migration::migrate;
@@ -101,7 +101,9 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
         },
         membership: meta.origin.membership.into(),
     });
-    let remains = Remains::of(&*log, newest.as_ref()).await.map_err(failed)?;
+    let remains = SurvivorState::of(&*log, newest.as_ref())
+        .await
+        .map_err(failed)?;
     let (Some(end), false) = (remains.end, remains.voters().is_empty()) else {
         return Err(nothing_here(config));
     };
@@ -162,7 +164,7 @@ impl Found {
     async fn ask(
         config: &Config,
         own: Member,
-        remains: &Remains,
+        remains: &SurvivorState,
         end: Position,
     ) -> Result<Found, Fatal> {
         let mut others = remains.voters();

@@ -1,13 +1,13 @@
-//! Whether this node runs when it wants to. A leader that gets no CPU sends no heartbeats, and a follower that
-//! gets none takes its leader for lost: whoever looks for the reason of an election is to find it in the log.
+//! Detects CPU starvation and process stalls. A starved leader sends no heartbeats and its followers start an
+//! election, so the log has to show the cause.
 //!
-//! The kernel says how long a thread has run, and how long it has waited for a CPU.
+//! The kernel reports how long a thread has run, and how long it has waited for a CPU.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use crate::node::cluster::conditions::{Troubles, Turn, again};
+use crate::node::cluster::conditions::{Conditions, Transition, again};
 use crate::node::cluster::event_log::{Line, lasted};
 
 /// The calling thread's: ns that it ran, ns that it waited for a CPU, and how often it ran.
@@ -25,7 +25,7 @@ struct Beat {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Trouble {
+enum Stall {
     Starved,
     Halted,
 }
@@ -36,7 +36,7 @@ pub struct StallDetector {
     schedule: Option<File>,
     election_ms: u64,
     last: Option<Beat>,
-    troubles: Troubles<Trouble>,
+    troubles: Conditions<Stall>,
 }
 
 impl StallDetector {
@@ -47,7 +47,7 @@ impl StallDetector {
             schedule: File::open(SCHEDULE).ok().filter(|_| !cfg!(feature = "sim")),
             election_ms: election.as_millis() as u64,
             last: None,
-            troubles: Troubles::default(),
+            troubles: Conditions::default(),
         }
     }
 
@@ -67,27 +67,24 @@ impl StallDetector {
         let election_ms = self.election_ms;
         let is_starved = waited_ms >= election_ms / 2;
         let is_halted = passed_ms >= HALTED_MS_MIN && ran_ms + waited_ms < passed_ms / 2;
-        let starved = match self
-            .troubles
-            .follow(Trouble::Starved, is_starved, now.at_ms)
-        {
-            Some(Turn::Begins { .. }) => Some(format!(
+        let starved = match self.troubles.follow(Stall::Starved, is_starved, now.at_ms) {
+            Some(Transition::Begins { .. }) => Some(format!(
                 "CPU starvation: this node waited {waited_ms} ms to be scheduled. Followers start an election \
                  after {election_ms} ms without a heartbeat: give the node more CPU, or raise \
                  cluster-election-ms on every node"
             )),
-            Some(Turn::Repeated { times }) => Some(format!(
+            Some(Transition::Repeated { times }) => Some(format!(
                 "CPU starvation: this node waited to be scheduled {} within a minute",
                 again(times)
             )),
             _ => None,
         };
-        let halted = match self.troubles.follow(Trouble::Halted, is_halted, now.at_ms) {
-            Some(Turn::Begins { .. }) => Some(format!(
+        let halted = match self.troubles.follow(Stall::Halted, is_halted, now.at_ms) {
+            Some(Transition::Begins { .. }) => Some(format!(
                 "this node stalled for {}: its process or machine was paused, or a disk did not respond",
                 lasted(passed_ms)
             )),
-            Some(Turn::Repeated { times }) => Some(format!(
+            Some(Transition::Repeated { times }) => Some(format!(
                 "this node stalled {} within a minute",
                 again(times)
             )),

@@ -20,7 +20,7 @@ use crate::layout::Layout;
 use crate::limits::WITNESS_SEGMENT_BYTES;
 use crate::log::meta::Meta;
 use crate::log::{self, Log};
-use crate::node::cluster::acks::Copies;
+use crate::node::cluster::acks::Acks;
 use crate::node::cluster::bootstrap::Promise;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
@@ -204,7 +204,7 @@ pub async fn start_raft_on(
     let (entries, way, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
     let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
     let cluster_id = Rc::new(ClusterId::of(meta.clone(), &group).await?);
-    let copies = Rc::new(Copies::new(group.clone(), log.clone(), transport.clone()));
+    let copies = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
     let finder = finder(config, address.as_ref())?;
     let promise = Promise::of(meta.clone())?;
     let digests = Rc::new(Digests::new(layout.shards));

@@ -1,5 +1,5 @@
-//! Between the group and the rest of the node: what is committed goes on to the sequencer, and checkpoints
-//! travel both ways.
+//! The Raft state machine adapter: passes committed entries to the sequencer, and checkpoints in both
+//! directions.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -28,7 +28,7 @@ use super::install::Incoming;
 use super::saves::Saves;
 use super::timed_log::Clockwork;
 
-/// Joins the group to the sequencer, and checkpoints to both.
+/// Connects the group to the sequencer, and checkpoints to both.
 pub struct StateMachine {
     pub sequencer: Rc<Sequencer>,
     pub store: Arc<Store>,

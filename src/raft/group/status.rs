@@ -1,4 +1,4 @@
-//! How a member stands in its group, as often as anybody likes to know.
+//! A member's Raft status, cheap enough to poll.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -6,7 +6,7 @@ use crate::address::NodeAddress;
 
 use super::Group;
 
-/// A member's own view, cheap to ask for.
+/// A member's own view of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
     pub term: u64,

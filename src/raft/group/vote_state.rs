@@ -1,7 +1,7 @@
-//! What a member may do, and what it has heard, beside what openraft keeps.
+//! A member's vote and lease state, beyond what openraft keeps.
 //!
-//! Promises between nodes (the lease) go by real time, less twice the drift that a clock may have. openraft's
-//! timers go by the core's own clock ([`Moment`](crate::rt::Moment)), which stands still while the core does.
+//! Leases use real time, less twice the allowed clock drift. openraft's timers use the core's own clock
+//! ([`Moment`](crate::rt::Moment)), which stops while the core is stalled.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::raft::types::{LogId, Vote};
 use super::GroupOptions;
 use super::retention::Retention;
 
-/// Shared by a group's handle, its background task and whoever answers its peers.
+/// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
     /// For how long a follower grants nobody else a vote, by its own clock, and a member that is not
     /// heard still counts as one that is there.
@@ -124,7 +124,7 @@ impl VoteState {
     }
 }
 
-/// The one place of who changes the membership; dropping it gives it back.
+/// A guard that serializes membership changes; released on drop.
 pub(super) struct Changing(Rc<VoteState>);
 
 impl Drop for Changing {

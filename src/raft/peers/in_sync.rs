@@ -1,21 +1,21 @@
-//! Which voters with data keep up: by that a leader tells witnesses of entries, and looks to zones.
+//! Tracks the in-sync data voters, which gate replication to witnesses and commits across zones.
 //!
-//! A witness has the places of entries, and nobody gets its vote whose log ends before them. Had it a place that
-//! only the leader can fill, nobody could take over from that leader. So it is told of an entry once as many
-//! voters *with data* have it as a quorum needs. Its answer then decides nothing. It does decide where voters are
-//! away and the others are too few.
+//! A witness stores log positions and votes for no candidate whose log ends before them. If it had a position
+//! that only the leader can fill, no node could succeed that leader. So it gets an entry only once a quorum's
+//! worth of *data* voters have it. Its acknowledgement then decides nothing; it counts only when voters are out
+//! of sync and the rest are too few.
 //!
 //! The entry must also be on the leader's disk, at any durability level. Otherwise a crash could take it from all
 //! data nodes, and the witness would refuse every candidate for ever.
 //!
-//! What is committed is to outlast any zone. Where the leader's zone has a quorum by itself, answers out of that
-//! zone count once a voter with data of another zone has the entry, too.
+//! Committed entries must survive the loss of any zone. If the leader's zone has a quorum by itself, its
+//! acknowledgements count only once a data voter in another zone has the entry too.
 //!
-//! A voter that is away is not waited for. Away is who is silent, or has lacked an entry for
-//! [`VOTER_LACKS_MS_MAX`]; and from then on, until it lacks only what is younger than [`VOTER_LAGS_MS_MAX`].
+//! An out-of-sync voter is not waited for. A voter drops out when it is silent or has lacked an entry for
+//! [`VOTER_LACKS_MS_MAX`], and returns once it lacks only entries younger than [`VOTER_LAGS_MS_MAX`].
 //!
-//! Not done here: that nothing committed is lost whoever is elected. Raft's own rules see to that, by the places
-//! of entries. This is about whether somebody *can* be elected.
+//! Not done here: safety. Raft's own rules keep committed entries whoever is elected, using log positions. This
+//! module is about liveness: whether some node *can* be elected.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -58,7 +58,7 @@ struct Shared {
     matters: Cell<bool>,
     /// When each node last answered anything.
     heard: RefCell<BTreeMap<u64, Moment>>,
-    roll: RefCell<Roll>,
+    roll: RefCell<LagTracker>,
     heartbeat: Duration,
     lease: Duration,
 }
@@ -72,7 +72,7 @@ impl InSyncVoters {
             has_zones: Cell::new(true),
             matters: Cell::new(true),
             heard: RefCell::default(),
-            roll: RefCell::new(Roll::new(0, Moment::now())),
+            roll: RefCell::new(LagTracker::new(0, Moment::now())),
             heartbeat,
             lease,
         }))
@@ -180,7 +180,7 @@ impl Shared {
         let moment = Moment::now();
         let mut roll = self.roll.borrow_mut();
         if roll.term != now.current_term {
-            *roll = Roll::new(now.current_term, moment);
+            *roll = LagTracker::new(now.current_term, moment);
         }
         let heard = self.heard.borrow();
         // Nobody has to answer a new leader at once.
@@ -230,9 +230,9 @@ impl Voter<'_> {
     }
 }
 
-/// Who is away, in one term of this leader's.
+/// Which voters are out of sync, within one term of this leader.
 #[derive(Debug)]
-pub(super) struct Roll {
+pub(super) struct LagTracker {
     term: u64,
     since: Moment,
     away: BTreeSet<u64>,
@@ -240,9 +240,9 @@ pub(super) struct Roll {
     asked: VecDeque<(Moment, u64)>,
 }
 
-impl Roll {
-    pub(super) fn new(term: u64, since: Moment) -> Roll {
-        Roll {
+impl LagTracker {
+    pub(super) fn new(term: u64, since: Moment) -> LagTracker {
+        LagTracker {
             term,
             since,
             away: BTreeSet::new(),

@@ -1,4 +1,4 @@
-//! Who is away, and what follows for witnesses and zones.
+//! Out-of-sync voters, and their effect on witnesses and zones.
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn two_and_a_witness(second_has: u64) -> Vec<Voter<'static>> {
 #[test]
 fn a_witness_is_told_of_what_all_have_that_are_there() {
     let now = Moment::now();
-    let mut roll = Roll::new(1, now);
+    let mut roll = LagTracker::new(1, now);
     let mut told = |config: Vec<Voter>, index, waited, at| {
         roll.look(std::slice::from_ref(&config), index, waited, at);
         roll.have_data(&config, index)
@@ -51,7 +51,7 @@ fn a_witness_is_told_of_what_all_have_that_are_there() {
 #[test]
 fn four_with_data_have_it_three_times_before_a_witness_is_told() {
     let now = Moment::now();
-    let mut roll = Roll::new(1, now);
+    let mut roll = LagTracker::new(1, now);
     let config = |have: [u64; 4]| {
         let with_data = have.into_iter().zip(1..);
         let with_data = with_data.map(|(has, id)| voter(id, "", has));
@@ -72,7 +72,7 @@ fn four_with_data_have_it_three_times_before_a_witness_is_told() {
 #[test]
 fn a_quorum_of_one_zone_waits_for_another_one_that_is_there() {
     let now = Moment::now();
-    let mut roll = Roll::new(1, now);
+    let mut roll = LagTracker::new(1, now);
     let config = |third| vec![voter(1, "a", 5), voter(2, "a", 5), voter(3, "b", third)];
     assert!(!roll.outlasts_zone(&config(4), [1, 2], 5));
     assert!(roll.outlasts_zone(&config(5), [1, 2], 5));

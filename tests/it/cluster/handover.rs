@@ -60,7 +60,9 @@ fn restart(cluster: &mut Cluster, node: usize) -> bool {
     assert_ne!(cluster.leader(), node);
     cluster.start(node, &[]);
     cluster.wait_for_all(3);
-    output.contains(" for shutdown")
+    let is_transfer =
+        |line: &str| line.contains("leadership transferred to") && line.ends_with("for shutdown");
+    output.lines().any(is_transfer)
 }
 
 /// Stops the leader under load, again and again. A transfer may time out on a busy machine.

@@ -1,4 +1,4 @@
-//! What the table says of commands on bits.
+//! Specs of the bitmap commands.
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 

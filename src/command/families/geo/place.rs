@@ -1,4 +1,4 @@
-//! Places given and asked for.
+//! Adding and reading positions.
 
 use crate::command::context::Context;
 use crate::command::families::argument::float;

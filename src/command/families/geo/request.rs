@@ -1,4 +1,4 @@
-//! What searches ask for.
+//! Parses search arguments.
 
 use crate::command::families::argument::integer;
 use crate::command::spec::Reach;

@@ -1,4 +1,4 @@
-//! Fields one by one.
+//! Commands on single fields.
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;

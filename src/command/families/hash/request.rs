@@ -1,4 +1,4 @@
-//! What the commands on expiring fields ask for.
+//! Parses the arguments of field expiry commands.
 
 use crate::command::expiry::{self, Unit};
 use crate::resp::{Args, Error, parse_int};

@@ -1,4 +1,4 @@
-//! What changes a HyperLogLog.
+//! HyperLogLog writes.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

@@ -1,4 +1,4 @@
-//! What does not change a HyperLogLog.
+//! HyperLogLog reads.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

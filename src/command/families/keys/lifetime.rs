@@ -1,4 +1,4 @@
-//! When keys go: `EXPIRE`, `TTL`, `PERSIST` and their like.
+//! Key expiry: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use crate::command::context::Context;
 use crate::command::expiry::{Condition, Unit, invalid_time, reported};

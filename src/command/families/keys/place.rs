@@ -1,4 +1,4 @@
-//! Keys that come to stand elsewhere: under another name or in another database.
+//! Renaming, copying and moving keys.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

@@ -1,4 +1,4 @@
-//! What the table says of commands on keys.
+//! Specs of the generic key commands.
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 

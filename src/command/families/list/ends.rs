@@ -1,4 +1,4 @@
-//! What happens at the two ends of a list.
+//! Pushes and pops at both ends of a list.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, count, counted_keys};

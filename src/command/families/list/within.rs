@@ -1,4 +1,4 @@
-//! What looks into a list and changes it in the middle.
+//! Reads and writes inside a list.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, integer, negatable, slice};

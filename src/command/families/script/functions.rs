@@ -1,4 +1,4 @@
-//! `FUNCTION`: what the catalog keeps of libraries.
+//! `FUNCTION`: libraries in the catalog.
 
 use crate::catalog::{Catalog, Change, Function, Library};
 use crate::command::context::Context;

@@ -1,4 +1,4 @@
-//! `SCRIPT`: what the catalog keeps of scripts.
+//! `SCRIPT`: the script cache in the catalog.
 
 use sha1::{Digest, Sha1};
 

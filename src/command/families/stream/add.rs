@@ -1,4 +1,4 @@
-//! What makes a stream longer, and what keeps it short.
+//! Appending to and trimming a stream.
 
 use crate::catalog::version;
 use crate::command::context::Context;

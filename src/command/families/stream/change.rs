@@ -1,4 +1,4 @@
-//! Changes of single entries, and of what is known of all of them.
+//! Changes of single entries and of stream metadata.
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;

@@ -2,7 +2,7 @@
 //! of what is there (`change`, `release`), and what is known of the whole (`info`).
 //!
 //! For groups of consumers: the groups themselves (`group`), reading for one (`read_group`), what is pending
-//! (`pending`), and who takes it over (`claim`). What replicas of Redis are told of all that: `passing`.
+//! (`pending`), and who takes it over (`claim`). Propagation to Redis replicas: `propagation`.
 //!
 //! `nack` gives pending entries back to their group, and `idempotency` is about producers that may repeat a message.
 

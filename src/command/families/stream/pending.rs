@@ -1,4 +1,4 @@
-//! What consumers were given and have not acknowledged: `XACK`, `XPENDING`.
+//! Pending entries: `XACK`, `XPENDING`.
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;

@@ -1,9 +1,9 @@
-//! What replicas of Redis are told of streams: where a command has an entry's fields, and who has which entries behind
-//! a command that gave some to a consumer or took them away.
+//! Propagation of stream commands to Redis replicas: where a command has an entry's fields, and the pending entries
+//! after a command that delivered, claimed or released some.
 //!
-//! Only commands of Redis 7.0 are sent to Redis and Valkey. So they learn nothing of idempotent producers, and there a
-//! released entry belongs to the consumer with the empty name, delivered at time 0: as idle as it is here. A quorate
-//! replica gets that state too, by commands marked [`Propagated::LOSSLESS`].
+//! Redis and Valkey get only Redis 7.0 commands. So they lack idempotent producers, and a released entry belongs to the
+//! consumer with the empty name, delivered at time 0: as idle as it is here. A quorate replica gets that state too,
+//! through commands marked [`Propagated::LOSSLESS`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;

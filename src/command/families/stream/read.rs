@@ -1,4 +1,4 @@
-//! `XREAD`: what came behind given ids, of several streams at once.
+//! `XREAD`: entries after given ids, from several streams at once.
 //!
 //! Where there is nothing, a request with `BLOCK` waits as `blocking.rs` says.
 

@@ -1,4 +1,4 @@
-//! What `XREAD` and `XREADGROUP` ask for, and how they are answered.
+//! Arguments and replies of `XREAD` and `XREADGROUP`.
 
 use crate::command::blocking::of_ms;
 use crate::command::families::argument::integer;

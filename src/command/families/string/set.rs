@@ -1,4 +1,4 @@
-//! What sets a string anew, and what takes one or moves its expiry.
+//! Setting, deleting and expiring a string.
 
 use crate::catalog::version;
 use crate::command::context::Context;

@@ -1,4 +1,4 @@
-//! What the table says of string commands.
+//! Specs of the string commands.
 
 use crate::catalog::version;
 use crate::command::spec::{Flags, Group, Keys, Spec};

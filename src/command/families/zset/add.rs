@@ -1,4 +1,4 @@
-//! Scores given and taken: ZADD, ZINCRBY, ZREM.
+//! Adding and removing members: ZADD, ZINCRBY, ZREM.
 
 use crate::command::context::Context;
 use crate::command::families::argument::float;

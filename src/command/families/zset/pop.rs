@@ -1,4 +1,4 @@
-//! The lowest and the highest members taken out.
+//! Pops the lowest or highest members.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, count, counted_keys};
