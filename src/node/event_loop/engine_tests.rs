@@ -18,7 +18,7 @@ use crate::metrics::Counters;
 use crate::node::order::submission::nobodys;
 use crate::node::raft_status::Authority;
 use crate::node::*;
-use crate::resp::{Args, Span};
+use crate::resp::{Args, OwnedArgs, Span};
 use crate::rt::mesh::mesh;
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
@@ -198,14 +198,8 @@ fn what_waited_for_a_checkpoint_makes_room() {
 
 /// Has a connection ask for something.
 fn ask(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
-    let (mut buffer, mut spans) = (Vec::new(), Vec::new());
-    for word in words {
-        let start = buffer.len() as u32;
-        buffer.extend_from_slice(word.as_bytes());
-        let end = buffer.len() as u32;
-        spans.push(Span { start, end });
-    }
-    let args = Args::new(&buffer, &spans);
+    let words = OwnedArgs::new(words);
+    let args = words.args();
     let resolved = engine.resolve(client, args);
     engine.dispatch(client, 1, &resolved, args)
 }

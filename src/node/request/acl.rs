@@ -16,7 +16,7 @@ use crate::config::replace_file;
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Refused;
 use crate::node::core::scatter_gather::{Purpose, Question};
-use crate::resp::{Args, Error, Reply, Span, parse_int};
+use crate::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 
 use super::admit::{NO_USERS_YET, context_of};
 use super::functions::Functions;
@@ -142,14 +142,8 @@ fn change_users(
     command: u16,
     arguments: &[impl AsRef<[u8]>],
 ) -> Flow {
-    let (mut buffer, mut spans) = (Vec::new(), vec![Span { start: 0, end: 0 }]);
-    for argument in arguments {
-        let start = buffer.len() as u32;
-        buffer.extend_from_slice(argument.as_ref());
-        let end = buffer.len() as u32;
-        spans.push(Span { start, end });
-    }
-    let (args, durability) = (Args::new(&buffer, &spans), client.session.durability);
+    let arguments = OwnedArgs::unnamed(arguments);
+    let (args, durability) = (arguments.args(), client.session.durability);
     engine.push_write(client, id, command, mutation::MANY, args, durability);
     Flow::Continue
 }

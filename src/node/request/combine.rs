@@ -15,7 +15,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose};
 use crate::psync::put_replicas;
 use crate::pubsub::{Audience, Listened};
-use crate::resp::{Args, Error, Reply, Span, encode};
+use crate::resp::{Error, OwnedArgs, Reply, encode};
 use crate::rt;
 use crate::session::Sought;
 use crate::tracking::Tracked;
@@ -324,17 +324,9 @@ fn latency_histogram(
     names: &[Vec<u8>],
     commands: &[(&'static str, CommandStats)],
 ) -> Reply<'static> {
-    let mut buffer = Vec::new();
-    let mut spans = vec![Span { start: 0, end: 0 }; 2];
-    for name in names {
-        let start = buffer.len() as u32;
-        buffer.extend_from_slice(name);
-        spans.push(Span {
-            start,
-            end: buffer.len() as u32,
-        });
-    }
-    latency::histogram(Args::new(&buffer, &spans), commands)
+    let mut words = OwnedArgs::new(["", ""]);
+    names.iter().for_each(|name| words.push(name));
+    latency::histogram(words.args(), commands)
 }
 
 /// What the cores counted, together.
