@@ -107,6 +107,20 @@ impl Outboxes {
         out
     }
 
+    /// What a shard replies and reports through while it runs.
+    #[inline]
+    pub fn link<'l, C>(
+        &'l mut self,
+        metrics: &'l mut CoreMetrics,
+        clients: &'l mut C,
+    ) -> Link<'l, C> {
+        Link {
+            out: self,
+            metrics,
+            clients,
+        }
+    }
+
     /// Whether a request is over soon enough for the slow log not to care.
     #[inline]
     pub fn is_short(&self, spec: &Spec, args: Args<'_>) -> bool {

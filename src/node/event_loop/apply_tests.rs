@@ -4,37 +4,17 @@ use std::sync::Arc;
 
 use crossbeam::channel::unbounded;
 
-use crate::client::{Client, ClientView, Clients, Wait};
 use crate::command::{by_name, mutation};
-use crate::config::{Config, Name};
+use crate::config::Config;
 use crate::layout::Layout;
 use crate::limits::{CROSS_SHARD_KEY_NS, TURN_COMMANDS_NS};
-use crate::metrics::Counters;
 use crate::node::*;
 use crate::rt::Doorbell;
 use crate::rt::mesh::mesh;
 use crate::shard::{Delivery, Part, Shard};
 use crate::slot::{shard_of, slot_of};
 
-struct NoClients;
-
-impl Clients for NoClients {
-    fn client(&mut self, _id: u64) -> Option<&mut Client> {
-        None
-    }
-
-    fn each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
-
-    fn count(&self, _counters: &mut Counters) {}
-
-    fn kill(&mut self, _id: u64) {}
-
-    fn take_left(&mut self) -> Vec<Wait> {
-        Vec::new()
-    }
-
-    fn configure(&mut self, _config: &Config, _names: &[Name]) {}
-}
+use super::engine_tests::Empty;
 
 /// The first of two cores.
 fn engine() -> Engine {
@@ -98,7 +78,7 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
             engine.metrics.turn.charge(TURN_COMMANDS_NS);
         }
         engine.reserve_apply_time();
-        engine.receive(&mut NoClients);
+        engine.receive(&mut Empty);
         // An interrupted delivery ends in the next iteration.
         assert_eq!(shard(&mut engine).applied(), iteration * per_iteration - 1);
         assert!(engine.has_work());
@@ -111,7 +91,7 @@ fn no_delivery_is_missed() {
     let mut engine = engine();
     deliver(&mut engine, 1, 1, &[]);
     deliver(&mut engine, 3, 2, &[]);
-    engine.receive(&mut NoClients);
+    engine.receive(&mut Empty);
 }
 
 #[test]
@@ -121,7 +101,7 @@ fn a_shard_takes_no_earlier_index() {
     for (id, index) in [(1, 5), (2, 5), (3, 4)] {
         deliver(&mut engine, id, index, &[]);
     }
-    engine.receive(&mut NoClients);
+    engine.receive(&mut Empty);
 }
 
 #[test]
@@ -130,7 +110,7 @@ fn a_shard_takes_no_index_before_its_checkpoint() {
     let mut engine = engine();
     shard(&mut engine).loaded(9);
     deliver(&mut engine, 1, 8, &[]);
-    engine.receive(&mut NoClients);
+    engine.receive(&mut Empty);
 }
 
 #[test]
@@ -138,6 +118,6 @@ fn a_shard_takes_no_index_before_its_checkpoint() {
 fn a_shard_loads_no_older_checkpoint() {
     let mut engine = engine();
     deliver(&mut engine, 1, 9, &[]);
-    engine.receive(&mut NoClients);
+    engine.receive(&mut Empty);
     shard(&mut engine).loaded(8);
 }

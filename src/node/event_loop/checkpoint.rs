@@ -3,7 +3,6 @@
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::core::outbox::Link;
 use crate::rt::{self, Parker};
 use crate::shard::{Captured, Replaced};
 
@@ -41,11 +40,7 @@ impl Engine {
             }
         }
         // Old images may have held deliveries back.
-        let mut link = Link {
-            out: &mut self.out,
-            metrics: &mut self.metrics,
-            clients,
-        };
+        let mut link = self.out.link(&mut self.metrics, clients);
         shard.run(&mut link);
         self.forget_delivered();
         true
@@ -64,11 +59,7 @@ impl Engine {
             change_buffer.lose(index);
         }
         let skipped = shard.replaced_at().filter(|_| shard.id() == 0);
-        let mut link = Link {
-            out: &mut self.out,
-            metrics: &mut self.metrics,
-            clients,
-        };
+        let mut link = self.out.link(&mut self.metrics, clients);
         // Who has read the old keys is told once the new ones are here.
         link.out.tracking.forget_readers();
         match shard.replace_turn(self.now_ms, &mut link) {

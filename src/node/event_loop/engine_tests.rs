@@ -28,7 +28,7 @@ use crate::slot::slot_of;
 use crate::value::{Text, Value};
 
 /// Nobody is connected.
-struct Empty;
+pub struct Empty;
 
 impl Clients for Empty {
     fn client(&mut self, _id: u64) -> Option<&mut Client> {

@@ -9,7 +9,6 @@ use crate::error::Unavailable;
 use crate::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
-use crate::node::core::outbox::Link;
 use crate::node::core::scatter_gather::{Purpose, Question, each};
 use crate::node::order::proxied::ELSEWHERE;
 use crate::node::order::proxy::Answers;
@@ -97,11 +96,7 @@ impl Engine {
         self.eventual().run_inbox(
             |host| host.metrics.turn.is_over(),
             |host, caller, reply| {
-                let mut link = Link {
-                    out: host.out,
-                    metrics: host.metrics,
-                    clients,
-                };
+                let mut link = host.out.link(host.metrics, clients);
                 link.reply(caller.origin(), caller, &mut |out| {
                     encode(reply, caller.protocol, out)
                 });
@@ -132,11 +127,7 @@ impl Engine {
         let Some(shard) = interrupted else {
             return false;
         };
-        shard.run(&mut Link {
-            out: &mut self.out,
-            metrics: &mut self.metrics,
-            clients,
-        });
+        shard.run(&mut self.out.link(&mut self.metrics, clients));
         self.forget_delivered();
         true
     }
@@ -325,11 +316,7 @@ impl Engine {
         };
         let written = !delivery.payload.is_empty();
         shard.deliver(delivery);
-        shard.run_within_budget(&mut Link {
-            out: &mut self.out,
-            metrics: &mut self.metrics,
-            clients,
-        });
+        shard.run_within_budget(&mut self.out.link(&mut self.metrics, clients));
         self.forget_delivered();
         if written {
             self.metrics.stages.record_since(Stage::Apply, begun);
@@ -366,11 +353,7 @@ impl Engine {
             let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
             let (command, rest) = commands.split_at(length);
             commands = rest;
-            let mut link = Link {
-                out: &mut self.out,
-                metrics: &mut self.metrics,
-                clients,
-            };
+            let mut link = self.out.link(&mut self.metrics, clients);
             shard.read(caller.origin(), *caller, command, self.now_ms, &mut link);
         }
     }
@@ -463,11 +446,7 @@ impl Engine {
             }
         }
         if let Some(shard) = &mut self.shard {
-            let mut link = Link {
-                out: &mut self.out,
-                metrics: &mut self.metrics,
-                clients,
-            };
+            let mut link = self.out.link(&mut self.metrics, clients);
             shard.go_on(self.now_ms, &mut link);
         }
         self.forget_delivered();

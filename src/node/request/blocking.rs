@@ -145,11 +145,7 @@ impl Engine {
         act: impl FnOnce(&mut Shard, &mut Link<'_, C>),
     ) {
         if let Some(shard) = &mut self.shard {
-            let mut link = Link {
-                out: &mut self.out,
-                metrics: &mut self.metrics,
-                clients,
-            };
+            let mut link = self.out.link(&mut self.metrics, clients);
             act(shard, &mut link);
         }
     }
