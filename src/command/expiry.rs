@@ -51,7 +51,7 @@ impl Unit {
 /// Which expiries a new one may take the place of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
-    KeyMisses,
+    Absent,
     Present,
     /// The new one is later. Without any, nothing is later.
     Later,
@@ -63,7 +63,7 @@ impl Condition {
     pub fn of_option(option: &[u8]) -> Option<Condition> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"nx") {
-            Some(Condition::KeyMisses)
+            Some(Condition::Absent)
         } else if is(b"xx") {
             Some(Condition::Present)
         } else if is(b"gt") {
@@ -79,7 +79,7 @@ impl Condition {
     pub fn allows(self, before: Option<u64>, after: i64) -> bool {
         let before = before.map(|before| before as i64);
         match self {
-            Condition::KeyMisses => before.is_none(),
+            Condition::Absent => before.is_none(),
             Condition::Present => before.is_some(),
             Condition::Later => before.is_some_and(|before| after > before),
             Condition::Earlier => before.is_none_or(|before| after < before),

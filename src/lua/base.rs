@@ -71,7 +71,7 @@ extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
 /// takes long.
 extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
     let option = match lua.kind(1) {
-        Kind::KeyMisses | Kind::Nil => b"collect",
+        Kind::Absent | Kind::Nil => b"collect",
         _ => lua.check_bytes(1),
     };
     lua.optional_integer(2, 0);
@@ -98,7 +98,7 @@ extern "C-unwind" fn collect_info(lua: Lua) -> i32 {
 
 extern "C-unwind" fn load_string(lua: Lua) -> i32 {
     lua.check_bytes(1);
-    if !matches!(lua.kind(2), Kind::KeyMisses | Kind::Nil) {
+    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
         lua.check_bytes(2);
         lua.set_top(2);
     } else {
@@ -111,7 +111,7 @@ extern "C-unwind" fn load_string(lua: Lua) -> i32 {
 /// The pieces come first, and then the text is read as a whole: nothing of a script runs while Lua is
 /// in the midst of compiling.
 extern "C-unwind" fn load(lua: Lua) -> i32 {
-    if !matches!(lua.kind(2), Kind::KeyMisses | Kind::Nil) {
+    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
         lua.check_bytes(2);
     } else {
         lua.set_top(1);

@@ -41,7 +41,7 @@ const GC_BYTES: c_int = 4;
 /// What a value is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    KeyMisses,
+    Absent,
     Nil,
     Boolean,
     Pointer,
@@ -57,7 +57,7 @@ impl Kind {
     /// What `type` calls it.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::KeyMisses => "no value",
+            Kind::Absent => "no value",
             Kind::Nil => "nil",
             Kind::Boolean => "boolean",
             Kind::Pointer | Kind::Userdata => "userdata",
@@ -221,7 +221,7 @@ impl Lua {
             6 => Kind::Function,
             7 => Kind::Userdata,
             8 => Kind::Thread,
-            _ => Kind::KeyMisses,
+            _ => Kind::Absent,
         }
     }
 

@@ -264,7 +264,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let is_there = |field| fields.is_some_and(|fields| fields.get(field).is_some());
     let is_refused = match request.condition {
-        Some(Condition::KeyMisses) => request.fields().any(is_there),
+        Some(Condition::Absent) => request.fields().any(is_there),
         Some(Condition::Present) => !request.fields().all(is_there),
         _ => false,
     };

@@ -12,7 +12,7 @@ pub(super) enum Condition {
     /// By the time that it has.
     Expiry(expiry::Condition),
     /// None of the fields is there.
-    KeyMisses,
+    Absent,
     /// All of them are.
     Present,
 }
@@ -226,7 +226,7 @@ fn condition(word: &[u8], command: Command) -> Option<Condition> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     match command {
         Command::Expire => expiry::Condition::of_option(word).map(Condition::Expiry),
-        _ if command.sets() && is(b"fnx") => Some(Condition::KeyMisses),
+        _ if command.sets() && is(b"fnx") => Some(Condition::Absent),
         _ if command.sets() && is(b"fxx") => Some(Condition::Present),
         _ => None,
     }

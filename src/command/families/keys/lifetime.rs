@@ -17,7 +17,7 @@ fn conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
     });
     let conditions = conditions.collect::<Result<Vec<Condition>, Error>>()?;
     let has = |condition| conditions.contains(&condition);
-    if has(Condition::KeyMisses) && conditions.iter().any(|one| *one != Condition::KeyMisses) {
+    if has(Condition::Absent) && conditions.iter().any(|one| *one != Condition::Absent) {
         return Err(Error::fixed(
             "ERR NX and XX, GT or LT options at the same time are not compatible",
         ));

@@ -70,7 +70,7 @@ type Scored<'c> = (Cow<'c, [u8]>, f64);
 /// An operand.
 #[derive(Clone, Copy)]
 enum Source<'c> {
-    KeyMisses,
+    Absent,
     Plain(&'c Set),
     Sorted(&'c SortedSet),
 }
@@ -78,7 +78,7 @@ enum Source<'c> {
 impl<'c> Source<'c> {
     fn of(context: &'c Context<'_>, key: &[u8]) -> Result<Self, Error> {
         match context.entry(key).map(|entry| entry.value()) {
-            None => Ok(Source::KeyMisses),
+            None => Ok(Source::Absent),
             Some(ValueRef::Set(set)) => Ok(Source::Plain(set)),
             Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
             Some(_) => Err(Error::WRONG_TYPE),
@@ -87,7 +87,7 @@ impl<'c> Source<'c> {
 
     fn len(self) -> usize {
         match self {
-            Source::KeyMisses => 0,
+            Source::Absent => 0,
             Source::Plain(set) => set.len(),
             Source::Sorted(set) => set.len(),
         }
@@ -95,7 +95,7 @@ impl<'c> Source<'c> {
 
     fn score(self, member: &[u8]) -> Option<f64> {
         match self {
-            Source::KeyMisses => None,
+            Source::Absent => None,
             Source::Plain(set) => set.contains(member).then_some(1.0),
             Source::Sorted(set) => set.score(member),
         }
@@ -103,7 +103,7 @@ impl<'c> Source<'c> {
 
     fn iter(self) -> Box<dyn Iterator<Item = Scored<'c>> + 'c> {
         match self {
-            Source::KeyMisses => Box::new(std::iter::empty()),
+            Source::Absent => Box::new(std::iter::empty()),
             Source::Plain(set) => Box::new(set.iter().map(|member| (member.to_bytes(), 1.0))),
             Source::Sorted(set) => Box::new(
                 set.iter()
