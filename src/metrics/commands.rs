@@ -41,16 +41,6 @@ pub struct CommandMetrics {
 }
 
 impl CommandMetrics {
-    /// Counts an execution of `ns` nanoseconds.
-    #[inline]
-    pub fn executed(&mut self, id: u16, ns: u64, failed: bool) {
-        let stats = self.of(id);
-        stats.calls += 1;
-        stats.ns += ns;
-        stats.failed += failed as u64;
-        stats.latency.get_or_insert_default().record(ns);
-    }
-
     /// Counts an execution, and its time where it was taken.
     #[inline]
     pub fn ran(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
@@ -64,20 +54,6 @@ impl CommandMetrics {
                 .get_or_insert_default()
                 .record_many(ns, weight);
         }
-    }
-
-    /// Counts a batch of executions of one command that were timed together: `count` of them took
-    /// `ns` in all. For hot loops that do not read the clock for every command.
-    #[inline]
-    pub fn executed_many(&mut self, id: u16, count: u64, ns: u64) {
-        if count == 0 {
-            return;
-        }
-        let stats = self.of(id);
-        stats.calls += count;
-        stats.ns += ns;
-        let latency = stats.latency.get_or_insert_default();
-        latency.record_many(ns / count, count);
     }
 
     /// Counts one that was refused before it was executed.
@@ -127,10 +103,6 @@ impl CommandMetrics {
             stats.latency = None;
         }
     }
-
-    pub fn reset(&mut self) {
-        self.by_id.clear();
-    }
 }
 
 #[cfg(test)]
@@ -140,12 +112,12 @@ mod tests {
     #[test]
     fn commands_are_counted_by_id() {
         let mut core = CommandMetrics::default();
-        core.executed(7, 1_000, false);
-        core.executed(7, 3_000, true);
+        core.ran(7, false, Some((1_000, 1)));
+        core.ran(7, true, Some((3_000, 1)));
         core.rejected(400);
         let mut other = CommandMetrics::default();
-        other.executed_many(7, 4, 8_000);
-        other.executed_many(9, 0, 0);
+        other.ran(7, false, Some((2_000, 4)));
+        (0..3).for_each(|_| other.ran(7, false, None));
         core.merge(&other);
         let seen: Vec<_> = core.iter().map(|(id, stats)| (id, stats.clone())).collect();
         assert_eq!(seen.len(), 2);
@@ -155,7 +127,5 @@ mod tests {
         assert_eq!((seen[1].0, seen[1].1.rejected), (400, 1));
         core.reset_latencies();
         assert!(core.iter().all(|(_, stats)| stats.latency.is_none()));
-        core.reset();
-        assert_eq!(core.iter().count(), 0);
     }
 }

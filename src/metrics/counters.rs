@@ -263,7 +263,7 @@ mod tests {
             let mut metrics = CoreMetrics::default();
             metrics.counters.commands_processed = core;
             metrics.counters.commands_sent = 10 * core;
-            metrics.commands.executed(1, 100 * core, false);
+            metrics.commands.ran(1, false, Some((100 * core, 1)));
             metrics.error_replied("WRONGTYPE Operation ..");
             metrics.stages.record(Stage::Sync, core);
             sum.merge(&metrics);

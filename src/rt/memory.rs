@@ -43,8 +43,6 @@ pub fn there_is() -> u64 {
 #[derive(Debug, Clone, Copy)]
 pub struct Used {
     pub resident_bytes: u64,
-    /// Neither of files nor shared.
-    pub private_bytes: u64,
 }
 
 /// Reads what this process has; 0 where nobody tells.
@@ -55,10 +53,8 @@ pub fn used() -> Used {
         let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
         kib.unwrap_or(0) * 1024
     };
-    let private_bytes = field("RssAnon:");
     Used {
         resident_bytes: field("VmRSS:"),
-        private_bytes,
     }
 }
 

@@ -65,11 +65,6 @@ impl<M> Mesh<M> {
         self.core
     }
 
-    /// How many cores there are.
-    pub fn cores(&self) -> usize {
-        self.senders.len()
-    }
-
     /// Queues `message` for core `to`, which sees it after [`Mesh::flush`].
     ///
     /// # Panics

@@ -257,13 +257,6 @@ impl Kind for Custom {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::Custom(own) => Some(own),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Custom(Box::new(self))
     }

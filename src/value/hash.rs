@@ -400,13 +400,6 @@ impl Kind for Hash {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::Hash(hash) => Some(hash),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Hash(self)
     }

@@ -503,13 +503,6 @@ impl Kind for List {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::List(list) => Some(list),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::List(self)
     }

@@ -111,7 +111,6 @@ impl Value {
 /// with `WRONGTYPE`.
 pub trait Kind: Sized {
     fn of(value: &Value) -> Option<&Self>;
-    fn of_mut(value: &mut Value) -> Option<&mut Self>;
     fn into_value(self) -> Value;
 
     /// Bytes that it takes beyond its place in the table, estimated. O(1).
@@ -134,13 +133,6 @@ impl Kind for Text {
     }
 
     fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::String(text) => Some(text),
-            _ => None,
-        }
-    }
-
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
         match value {
             Value::String(text) => Some(text),
             _ => None,

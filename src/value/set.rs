@@ -384,13 +384,6 @@ impl Kind for Set {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::Set(set) => Some(set),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Set(self)
     }

@@ -342,13 +342,6 @@ impl Kind for SortedSet {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::SortedSet(set) => Some(set),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::SortedSet(self)
     }

@@ -190,14 +190,6 @@ impl Engine {
         self.now_ms
     }
 
-    pub fn core(&self) -> usize {
-        self.core
-    }
-
-    pub fn layout(&self) -> Layout {
-        self.layout
-    }
-
     /// Whether further commands are left to the next turn, so that nobody waits for long.
     #[inline]
     pub fn is_turn_over(&self) -> bool {

@@ -90,11 +90,6 @@ impl Stream {
         Some(result)
     }
 
-    /// Whether there are entries that a group has not been given.
-    pub fn has_new(&self, group: &Group) -> bool {
-        self.last().is_some_and(|last| last.id > group.last_id)
-    }
-
     /// Gives a consumer the next entries of a group, `most` at most. They are pending with it, unless it
     /// `keeps` none. Answers the ids of the first and the last.
     pub fn deliver(

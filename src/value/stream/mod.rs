@@ -333,13 +333,6 @@ impl Kind for Stream {
         }
     }
 
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Stream(Box::new(self))
     }
