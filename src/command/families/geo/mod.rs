@@ -53,7 +53,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(662, "geohash", -2, Flags::READ)
     },
     Spec {
-        handler: Some(place::geopos),
+        handler: Some(place::GEOPOS),
         complexity: "O(1) for each member requested.",
         summary: "Returns the longitude and latitude of members from a geospatial index.",
         ..spec(663, "geopos", -2, Flags::READ)
@@ -87,14 +87,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(667, "georadiusbymember_ro", -5, Flags::READ)
     },
     Spec {
-        handler: Some(search::geosearch),
+        handler: Some(search::GEOSEARCH),
         since: "6.2.0",
         complexity: SEARCH_COMPLEXITY,
         summary: "Queries a geospatial index for members inside an area of a box or a circle.",
         ..spec(668, "geosearch", -7, Flags::READ)
     },
     Spec {
-        handler: Some(search::geosearchstore),
+        handler: Some(search::GEOSEARCHSTORE),
         keys: Keys::from_first(2, 1),
         since: "6.2.0",
         complexity: SEARCH_COMPLEXITY,

@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::float;
 use crate::command::families::zset;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::SortedSet;
 
@@ -71,9 +71,7 @@ pub(super) fn geohash<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     })
 }
 
-pub(super) fn geopos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    each(context, args, Reply::NullArray, reply)
-}
+pub(super) const GEOPOS: Handler = |context, args| each(context, args, Reply::NullArray, reply);
 
 /// What `show` makes of each member's place, and `absent` for those that are not there.
 fn each<'k>(

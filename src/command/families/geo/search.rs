@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Reply};
 use crate::value::{Kind, SortedSet};
 
@@ -43,13 +43,8 @@ pub(super) fn georadiusbymember_ro<'k>(
     search(context, args, Form::RadiusByMember { may_store: false })
 }
 
-pub(super) fn geosearch<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    search(context, args, Form::Search)
-}
-
-pub(super) fn geosearchstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    search(context, args, Form::SearchStore)
-}
+pub(super) const GEOSEARCH: Handler = |context, args| search(context, args, Form::Search);
+pub(super) const GEOSEARCHSTORE: Handler = |context, args| search(context, args, Form::SearchStore);
 
 fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outcome<'k> {
     let source = args.get(if form == Form::SearchStore { 2 } else { 1 });

@@ -6,7 +6,7 @@
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{Unit, reported};
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::limits::EXPIRE_LOOKS;
 use crate::resp::{Args, Error, Reply};
 use crate::value::Hash;
@@ -145,9 +145,7 @@ pub(super) fn hexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     times_of(context, args, |at_ms| at_ms.div_ceil(1000))
 }
 
-pub(super) fn hpexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    times_of(context, args, |at_ms| at_ms)
-}
+pub(super) const HPEXPIRETIME: Handler = |context, args| times_of(context, args, |at_ms| at_ms);
 
 /// `show` of when each field expires.
 fn times_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64) -> Outcome<'k> {

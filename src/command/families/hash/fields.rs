@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{Extended, Fields, Hash, Kind};
 
@@ -16,13 +16,8 @@ pub(super) fn fields<'c>(
     Ok(hash.map(|hash| hash.fields_at(context.now_ms)))
 }
 
-pub(super) fn hset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    set(context, args, "hset").map(Reply::count)
-}
-
-pub(super) fn hmset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    set(context, args, "hmset").map(|_| Reply::Ok)
-}
+pub(super) const HSET: Handler = |context, args| set(context, args, "hset").map(Reply::count);
+pub(super) const HMSET: Handler = |context, args| set(context, args, "hmset").map(|_| Reply::Ok);
 
 /// Sets pairs of field and value; answers how many fields are new.
 #[inline]

@@ -16,14 +16,14 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(fields::hset),
+        handler: Some(fields::HSET),
         since: "2.0.0",
         complexity: "O(1) for each field/value pair added, so O(N) to add N field/value pairs when the command is called with multiple field/value pairs.",
         summary: "Creates or modifies the value of a field in a hash.",
         ..spec(200, "hset", -4, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(fields::hmset),
+        handler: Some(fields::HMSET),
         since: "2.0.0",
         complexity: "O(N) where N is the number of fields being set.",
         summary: "Sets the values of multiple fields.",
@@ -170,7 +170,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(222, "hexpiretime", -5, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(expiry::hpexpiretime),
+        handler: Some(expiry::HPEXPIRETIME),
         since: "7.4.0",
         complexity: "O(N) where N is the number of specified fields",
         summary: "Returns the expiration time of a hash field as a Unix timestamp, in msec.",

@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::expiry::{Condition, Unit, invalid_time, reported};
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::super::hash::remove_expired as remove_fields;
@@ -94,13 +94,8 @@ pub(super) fn pttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     time_of(context, args, |at_ms| at_ms - now_ms)
 }
 
-pub(super) fn expiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    time_of(context, args, rounded_s)
-}
-
-pub(super) fn pexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    time_of(context, args, |at_ms| at_ms)
-}
+pub(super) const EXPIRETIME: Handler = |context, args| time_of(context, args, rounded_s);
+pub(super) const PEXPIRETIME: Handler = |context, args| time_of(context, args, |at_ms| at_ms);
 
 /// `show` of the key's expiry; -1 where it has none, -2 where there is no key.
 fn time_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64) -> Outcome<'k> {

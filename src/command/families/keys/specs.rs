@@ -134,13 +134,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(61, "pttl", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::expiretime),
+        handler: Some(lifetime::EXPIRETIME),
         since: "7.0.0",
         summary: "Returns the expiration time of a key as a Unix timestamp.",
         ..spec(62, "expiretime", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::pexpiretime),
+        handler: Some(lifetime::PEXPIRETIME),
         since: "7.0.0",
         summary: "Returns the expiration time of a key as a Unix milliseconds timestamp.",
         ..spec(63, "pexpiretime", 2, Flags::READONLY.or(Flags::FAST))

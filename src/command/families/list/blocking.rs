@@ -3,7 +3,7 @@
 
 use crate::command::blocking::{Waits, seconds};
 use crate::command::context::Context;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Reply};
 use crate::value::ValueRef;
 
@@ -35,13 +35,8 @@ pub(super) const FOR_SOURCE: Waits = Waits {
     ..TIMEOUT_LAST
 };
 
-pub(super) fn blpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Left)
-}
-
-pub(super) fn brpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Right)
-}
+pub(super) const BLPOP: Handler = |context, args| pop(context, args, End::Left);
+pub(super) const BRPOP: Handler = |context, args| pop(context, args, End::Right);
 
 /// One element of the first list that is there.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {

@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, count, counted_keys};
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::{Kind, List, Text};
 
@@ -41,21 +41,10 @@ impl End {
     }
 }
 
-pub(super) fn lpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    push(context, args, End::Left, true)
-}
-
-pub(super) fn rpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    push(context, args, End::Right, true)
-}
-
-pub(super) fn lpushx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    push(context, args, End::Left, false)
-}
-
-pub(super) fn rpushx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    push(context, args, End::Right, false)
-}
+pub(super) const LPUSH: Handler = |context, args| push(context, args, End::Left, true);
+pub(super) const RPUSH: Handler = |context, args| push(context, args, End::Right, true);
+pub(super) const LPUSHX: Handler = |context, args| push(context, args, End::Left, false);
+pub(super) const RPUSHX: Handler = |context, args| push(context, args, End::Right, false);
 
 #[inline]
 fn push<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, create: bool) -> Outcome<'k> {
@@ -79,13 +68,8 @@ fn push<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, create: bool
     Ok(Reply::count(len))
 }
 
-pub(super) fn lpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Left, "lpop")
-}
-
-pub(super) fn rpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Right, "rpop")
-}
+pub(super) const LPOP: Handler = |context, args| pop(context, args, End::Left, "lpop");
+pub(super) const RPOP: Handler = |context, args| pop(context, args, End::Right, "rpop");
 
 #[inline]
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, name: &str) -> Outcome<'k> {

@@ -22,39 +22,39 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(ends::lpush),
+        handler: Some(ends::LPUSH),
         complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
         summary: "Prepends one or more elements to a list. Creates the key if it doesn't exist.",
         ..spec(100, "lpush", -3, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(ends::rpush),
+        handler: Some(ends::RPUSH),
         complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
         summary: "Appends one or more elements to a list. Creates the key if it doesn't exist.",
         ..spec(101, "rpush", -3, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(ends::lpushx),
+        handler: Some(ends::LPUSHX),
         since: "2.2.0",
         complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
         summary: "Prepends one or more elements to a list only when the list exists.",
         ..spec(102, "lpushx", -3, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(ends::rpushx),
+        handler: Some(ends::RPUSHX),
         since: "2.2.0",
         complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
         summary: "Appends an element to a list only when the list exists.",
         ..spec(103, "rpushx", -3, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(ends::lpop),
+        handler: Some(ends::LPOP),
         complexity: "O(N) where N is the number of elements returned",
         summary: "Returns the first elements in a list after removing it. Deletes the list if the last element was popped.",
         ..spec(104, "lpop", -2, POP)
     },
     Spec {
-        handler: Some(ends::rpop),
+        handler: Some(ends::RPOP),
         complexity: "O(N) where N is the number of elements returned",
         summary: "Returns and removes the last elements of a list. Deletes the list if the last element was popped.",
         ..spec(105, "rpop", -2, POP)
@@ -131,7 +131,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(116, "lmpop", -4, Flags::WRITE.or(Flags::MOVABLE_KEYS))
     },
     Spec {
-        handler: Some(blocking::blpop),
+        handler: Some(blocking::BLPOP),
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",
@@ -140,7 +140,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(117, "blpop", -3, BLOCKING)
     },
     Spec {
-        handler: Some(blocking::brpop),
+        handler: Some(blocking::BRPOP),
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",

@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::families::argument::at_least;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::{EncodingLimits, Kind, Member, Set};
 
@@ -13,29 +13,16 @@ enum Operation {
     Difference,
 }
 
-pub(super) fn sinter<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Intersection)
-}
-
-pub(super) fn sunion<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Union)
-}
-
-pub(super) fn sdiff<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Difference)
-}
+pub(super) const SINTER: Handler = |context, args| answer(context, args, Operation::Intersection);
+pub(super) const SUNION: Handler = |context, args| answer(context, args, Operation::Union);
+pub(super) const SDIFF: Handler = |context, args| answer(context, args, Operation::Difference);
 
 pub(super) fn sinterstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     store(context, args, Operation::Intersection)
 }
 
-pub(super) fn sunionstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Union)
-}
-
-pub(super) fn sdiffstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Difference)
-}
+pub(super) const SUNIONSTORE: Handler = |context, args| store(context, args, Operation::Union);
+pub(super) const SDIFFSTORE: Handler = |context, args| store(context, args, Operation::Difference);
 
 pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let count = at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;

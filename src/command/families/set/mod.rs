@@ -72,21 +72,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(158, "smove", 4, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(algebra::sinter),
+        handler: Some(algebra::SINTER),
         keys: EVERY_KEY,
         complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
         summary: "Returns the intersect of multiple sets.",
         ..spec(159, "sinter", -2, Flags::READ)
     },
     Spec {
-        handler: Some(algebra::sunion),
+        handler: Some(algebra::SUNION),
         keys: EVERY_KEY,
         complexity: "O(N) where N is the total number of elements in all given sets.",
         summary: "Returns the union of multiple sets.",
         ..spec(160, "sunion", -2, Flags::READ)
     },
     Spec {
-        handler: Some(algebra::sdiff),
+        handler: Some(algebra::SDIFF),
         keys: EVERY_KEY,
         complexity: "O(N) where N is the total number of elements in all given sets.",
         summary: "Returns the difference of multiple sets.",
@@ -100,14 +100,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(162, "sinterstore", -3, Flags::GROW)
     },
     Spec {
-        handler: Some(algebra::sunionstore),
+        handler: Some(algebra::SUNIONSTORE),
         keys: EVERY_KEY,
         complexity: "O(N) where N is the total number of elements in all given sets.",
         summary: "Stores the union of multiple sets in a key.",
         ..spec(163, "sunionstore", -3, Flags::GROW)
     },
     Spec {
-        handler: Some(algebra::sdiffstore),
+        handler: Some(algebra::SDIFFSTORE),
         keys: EVERY_KEY,
         complexity: "O(N) where N is the total number of elements in all given sets.",
         summary: "Stores the difference of multiple sets in a key.",

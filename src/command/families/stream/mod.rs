@@ -72,13 +72,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(371, "xlen", 2, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(range::xrange),
+        handler: Some(range::XRANGE),
         complexity: "O(N) with N being the number of elements being returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
         summary: "Returns the messages from a stream within a range of IDs.",
         ..spec(372, "xrange", -4, Flags::READ)
     },
     Spec {
-        handler: Some(range::xrevrange),
+        handler: Some(range::XREVRANGE),
         complexity: "O(N) with N being the number of elements returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
         summary: "Returns the messages from a stream within a range of IDs in reverse order.",
         ..spec(373, "xrevrange", -4, Flags::READ)
@@ -158,14 +158,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(392, "xautoclaim", -6, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(release::xackdel),
+        handler: Some(release::XACKDEL),
         since: "8.2.0",
         complexity: "O(1) for each entry ID processed.",
         summary: "Acknowledges and conditionally deletes one or multiple entries for a stream consumer group.",
         ..spec(395, "xackdel", -6, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(release::xdelex),
+        handler: Some(release::XDELEX),
         since: "8.2.0",
         complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
         summary: "Deletes one or multiple entries from the stream, with regard to the groups that know of them.",

@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::Stream;
 
@@ -13,13 +13,8 @@ pub(super) fn xlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     Ok(Reply::count(stream.map_or(0, Stream::len)))
 }
 
-pub(super) fn xrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    range(context, args, false)
-}
-
-pub(super) fn xrevrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    range(context, args, true)
-}
+pub(super) const XRANGE: Handler = |context, args| range(context, args, false);
+pub(super) const XREVRANGE: Handler = |context, args| range(context, args, true);
 
 fn range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) -> Outcome<'k> {
     let (from, to) = match is_backward {

@@ -1,7 +1,7 @@
 //! Entries that are deleted with regard to groups: `XDELEX`, `XACKDEL`.
 
 use crate::command::context::Context;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{References, Stream, StreamId};
 
@@ -78,14 +78,10 @@ const DELETED: i64 = 1;
 const AWAITED: i64 = 2;
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id ..`
-pub(super) fn xdelex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    delete(context, args, None)
-}
+pub(super) const XDELEX: Handler = |context, args| delete(context, args, None);
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..`
-pub(super) fn xackdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    delete(context, args, Some(args.get(2)))
-}
+pub(super) const XACKDEL: Handler = |context, args| delete(context, args, Some(args.get(2)));
 
 /// Deletes entries; with a group only those that are pending with it, which it acknowledges.
 fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {

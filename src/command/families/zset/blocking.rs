@@ -3,7 +3,7 @@
 
 use crate::command::blocking::{Waits, seconds};
 use crate::command::context::Context;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Reply};
 use crate::value::ValueRef;
 
@@ -29,13 +29,8 @@ pub(super) const TIMEOUT_FIRST: Waits = Waits {
     ..TIMEOUT_LAST
 };
 
-pub(super) fn bzpopmin<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Min)
-}
-
-pub(super) fn bzpopmax<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Max)
-}
+pub(super) const BZPOPMIN: Handler = |context, args| pop(context, args, End::Min);
+pub(super) const BZPOPMAX: Handler = |context, args| pop(context, args, End::Max);
 
 /// One member of the first sorted set that is there.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {

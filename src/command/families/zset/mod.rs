@@ -68,21 +68,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(255, "zrem", -3, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(score::zrank),
+        handler: Some(score::ZRANK),
         since: "2.0.0",
         complexity: "O(log(N))",
         summary: "Returns the index of a member in a sorted set ordered by ascending scores.",
         ..spec(256, "zrank", -3, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(score::zrevrank),
+        handler: Some(score::ZREVRANK),
         since: "2.0.0",
         complexity: "O(log(N))",
         summary: "Returns the index of a member in a sorted set ordered by descending scores.",
         ..spec(257, "zrevrank", -3, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(range::zrange),
+        handler: Some(range::ZRANGE),
         since: "1.2.0",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
         summary: "Returns members in a sorted set within a range of indexes.",
@@ -97,7 +97,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(259, "zrangestore", -5, Flags::GROW)
     },
     Spec {
-        handler: Some(range::zrevrange),
+        handler: Some(range::ZREVRANGE),
         since: "1.2.0",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
         summary: "Returns members in a sorted set within a range of indexes in reverse order.",
@@ -146,14 +146,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(266, "zlexcount", 4, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(pop::zpopmin),
+        handler: Some(pop::ZPOPMIN),
         since: "5.0.0",
         complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
         summary: "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
         ..spec(267, "zpopmin", -2, POP)
     },
     Spec {
-        handler: Some(pop::zpopmax),
+        handler: Some(pop::ZPOPMAX),
         since: "5.0.0",
         complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
         summary: "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
@@ -259,7 +259,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(281, "zscan", -3, Flags::READ)
     },
     Spec {
-        handler: Some(blocking::bzpopmin),
+        handler: Some(blocking::BZPOPMIN),
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
@@ -268,7 +268,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(282, "bzpopmin", -3, BLOCKING.or(Flags::FAST))
     },
     Spec {
-        handler: Some(blocking::bzpopmax),
+        handler: Some(blocking::BZPOPMAX),
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",

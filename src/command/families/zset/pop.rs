@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, count, counted_keys};
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::{SortedSet, Text};
 
@@ -13,13 +13,8 @@ pub(super) enum End {
     Max,
 }
 
-pub(super) fn zpopmin<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Min)
-}
-
-pub(super) fn zpopmax<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    pop(context, args, End::Max)
-}
+pub(super) const ZPOPMIN: Handler = |context, args| pop(context, args, End::Min);
+pub(super) const ZPOPMAX: Handler = |context, args| pop(context, args, End::Max);
 
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     if args.len() > 3 {

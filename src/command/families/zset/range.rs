@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
-use crate::command::spec::Outcome;
+use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply};
 use crate::value::{Kind, SortedSet};
 
@@ -106,13 +106,8 @@ impl<'a> Query<'a> {
     }
 }
 
-pub(super) fn zrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Fixed::default())
-}
-
-pub(super) fn zrevrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, fixed(By::Rank, true))
-}
+pub(super) const ZRANGE: Handler = |context, args| answer(context, args, Fixed::default());
+pub(super) const ZREVRANGE: Handler = |context, args| answer(context, args, fixed(By::Rank, true));
 
 pub(super) fn zrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     answer(context, args, fixed(By::Score, false))

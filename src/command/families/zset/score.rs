@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::negatable;
 use crate::command::families::{random, scan};
-use crate::command::spec::{Group, Outcome};
+use crate::command::spec::{Group, Handler, Outcome};
 use crate::resp::{Args, Error, Reply, format_double};
 use crate::value::SortedSet;
 
@@ -29,13 +29,8 @@ pub(super) fn zcard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     Ok(Reply::count(set.map_or(0, SortedSet::len)))
 }
 
-pub(super) fn zrank<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    rank(context, args, false, "zrank")
-}
-
-pub(super) fn zrevrank<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    rank(context, args, true, "zrevrank")
-}
+pub(super) const ZRANK: Handler = |context, args| rank(context, args, false, "zrank");
+pub(super) const ZREVRANK: Handler = |context, args| rank(context, args, true, "zrevrank");
 
 fn rank<'k>(
     context: &'k mut Context<'_>,
