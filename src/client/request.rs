@@ -38,6 +38,21 @@ pub struct Commands {
     pub commands: Vec<u8>,
 }
 
+impl Client {
+    /// The address of the reply at place `seq`, for a read that bypasses the log. The client is `id` on `core`.
+    #[inline]
+    pub fn caller(&self, core: usize, id: u64, seq: u32) -> Caller {
+        Caller {
+            client: id,
+            seq,
+            core: Caller::core(core, self.session.tracking.remembers()),
+            read: true,
+            ordered: false,
+            protocol: self.session.protocol,
+        }
+    }
+}
+
 /// Replies at once.
 pub fn answer(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
     client.reply(&reply.unwrap_or_else(Reply::Error));

@@ -118,7 +118,7 @@ impl<H: Host> Runner<'_, H> {
     #[inline]
     fn run_here(&mut self, client: &mut Client, request: Request<'_>) {
         let Request { id, spec, args } = request;
-        let (caller, login) = (self.caller(client, id, 0), &client.session.login);
+        let (caller, login) = (client.caller(self.state.core, id, 0), &client.session.login);
         let command = replica::Request {
             spec,
             db: client.session.db,
@@ -143,22 +143,11 @@ impl<H: Host> Runner<'_, H> {
         self.host.log_slow(request, us, &client.session);
     }
 
-    fn caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
-        Caller {
-            client: id,
-            seq,
-            core: Caller::core(self.state.core, client.session.tracking.remembers()),
-            read: true,
-            ordered: false,
-            protocol: client.session.protocol,
-        }
-    }
-
     /// Queues a command for another core.
     fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
         client.reads.begin();
         let seq = client.await_remote();
-        let caller = self.caller(client, request.id, seq);
+        let caller = client.caller(self.state.core, request.id, seq);
         let out = &mut self.state.outbox[core];
         let command = (request.spec.id, mutation::MANY, client.session.db);
         write_command(
@@ -305,7 +294,7 @@ impl<H: Host> Runner<'_, H> {
     /// Sends two or more cores their parts. This core's runs at once, so that the client's next command follows it.
     fn scatter(&mut self, client: &mut Client, id: u64, join: Join, parts: Vec<(usize, Vec<u8>)>) {
         let seq = client.await_remote();
-        let caller = self.caller(client, id, seq);
+        let caller = client.caller(self.state.core, id, seq);
         let (mut own, mut questions) = (None, Vec::new());
         for (core, command) in parts {
             let question = Question::Part(command, caller);

@@ -8,7 +8,7 @@ use crate::eventual;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question, each};
 use crate::node::raft_core::Save;
-use crate::resp::{Args, Error, Reply, Span, encode_error};
+use crate::resp::{Error, OwnedArgs, Reply, encode_error};
 use crate::shard::Caller;
 use crate::tls;
 
@@ -164,10 +164,8 @@ fn set_for_all(
     id: u64,
     settings: &[(String, String)],
 ) -> Flow {
-    let change = Change::of_settings(settings).to_bytes();
-    let end = change.len() as u32;
-    let spans = [Span { start: 0, end: 0 }, Span { start: 0, end }];
-    let args = Args::new(&change, &spans);
+    let change = OwnedArgs::unnamed([Change::of_settings(settings).to_bytes()]);
+    let args = change.args();
     let durability = client.session.durability;
     engine.push_write(client, id, CATALOG, mutation::MANY, args, durability);
     Flow::Continue
@@ -192,12 +190,8 @@ pub(super) fn declare(
         }
     };
     let caller = Caller {
-        client: gather.client,
-        seq: gather.seq,
-        core: Caller::core(engine.core, false),
         read: false,
-        ordered: false,
-        protocol: client.session.protocol,
+        ..client.caller(engine.core, gather.client, gather.seq)
     };
     engine.writes.push(caller, true, |commands| {
         mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);

@@ -7,7 +7,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use crate::client::{Client, Clients, Flow, Wait};
+use crate::client::{Client, Clients, Flow, Request, Wait};
 use crate::clock;
 use crate::command::{Route, Spec, mutation};
 use crate::config::Durability;
@@ -27,11 +27,10 @@ impl Engine {
     pub(super) fn block(
         &mut self,
         client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
+        request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
+        let Request { id, spec, args } = request;
         // Who tracks is told of changes behind the replies that it awaits. This one may never come.
         let is_behind = client.session.tracking.is_on() && !client.is_idle();
         if !self.has_room() || client.has_remote() || !client.reads.has_room() || is_behind {

@@ -113,7 +113,15 @@ fn pass_on(
     args: Args<'_>,
 ) -> Flow {
     match by_id(id) {
-        Some(spec) => engine.route(client, request.id, spec, args, None),
+        Some(spec) => engine.route(
+            client,
+            Request {
+                spec,
+                args,
+                ..request
+            },
+            None,
+        ),
         None => answer(client, Err(Error::SYNTAX)),
     }
 }

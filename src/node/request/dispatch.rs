@@ -131,46 +131,39 @@ impl Engine {
             }
         };
         client.session.last_command = spec.name;
+        let request = Request { id, spec, args };
         if client.session.is_plain() {
-            return self.carry_out(client, id, spec, args);
+            return self.carry_out(client, request);
         }
         if let Some(error) = refused_by_role(client, spec) {
             return self.refuse(client, error);
         }
-        let flow = self.carry_out(client, id, spec, args);
+        let flow = self.carry_out(client, request);
         end_exception(client, Some(spec), flow);
         flow
     }
 
     #[inline]
-    fn carry_out(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Flow {
+    fn carry_out(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         if client.session.transaction.is_some() {
-            let request = Request { id, spec, args };
-            return match before_exec(spec) {
+            return match before_exec(request.spec) {
                 Some(function) => function(self, client, request),
                 None => self.queue(client, request),
             };
         }
-        self.route(client, id, spec, args, client.session.durability)
+        self.route(client, request, client.session.durability)
     }
 
     #[inline]
     pub(in crate::node) fn route(
         &mut self,
         client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
+        request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
+        let Request { spec, args, .. } = request;
         if self.eventual.has(client.session.db) && is_eventual(spec) {
-            return self.run_eventual(client, Request { id, spec, args });
+            return self.run_eventual(client, request);
         }
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
             self.free_ms = self.now_ms;
@@ -181,13 +174,13 @@ impl Engine {
                     .waits
                     .is_some_and(|waits| (waits.timeout_ms)(args).is_some()) =>
             {
-                self.block(client, id, spec, args, durability)
+                self.block(client, request, durability)
             }
-            Route::Read => self.read(client, id, spec, args),
-            Route::Write => self.write(client, id, spec, args, durability),
-            Route::ReadAll(_) => self.read_all(client, id, spec, args),
+            Route::Read => self.read(client, request),
+            Route::Write => self.write(client, request, durability),
+            Route::ReadAll(_) => self.read_all(client, request),
             Route::WriteAll(_) => {
-                let flow = self.write(client, id, spec, args, durability);
+                let flow = self.write(client, request, durability);
                 if flow != Flow::Wait && self.eventual.is_on() && spec.name == "flushall" {
                     self.eventual().flush_all();
                 }
@@ -197,10 +190,10 @@ impl Engine {
                 // EXEC only hands over what is queued.
                 let is_quick = self.out.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let timing = self.metrics.time(is_quick);
-                let flow = function(spec)(self, client, Request { id, spec, args });
+                let flow = function(spec)(self, client, request);
                 if flow != Flow::Wait {
                     let us = self.metrics.ran(spec.id, timing, None);
-                    self.look_at_own_time(client, Request { id, spec, args }, us);
+                    self.look_at_own_time(client, request, us);
                 }
                 flow
             }

@@ -1,6 +1,6 @@
 //! Reads: on this core at once, on another by one message a turn, or at a position of the log.
 
-use crate::client::{Client, Flow, write_command};
+use crate::client::{Client, Flow, Request, write_command};
 use crate::clock;
 use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
 use crate::config::Consistency;
@@ -18,13 +18,8 @@ impl Engine {
     /// A read: here and now where its shard is this core's and no write of its connection is in
     /// flight.
     #[inline]
-    pub(super) fn read(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Flow {
+    pub(super) fn read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
         if spec.group == Group::Scripting {
             if !self.take_census(client, id, Scripts::One(spec, args)) {
                 return Flow::Wait;
@@ -32,28 +27,21 @@ impl Engine {
             self.keep_script(spec, args);
         }
         let Target::One(slot, shard) = self.target(spec, args) else {
-            return self.read_all(client, id, spec, args);
+            return self.read_all(client, request);
         };
         if client.has_ordered() || !self.reads_now(client) || self.is_heard(client, spec) {
-            return self.read_in_order(client, id, spec, slot, args);
+            return self.read_in_order(client, request, slot);
         }
         match &self.shard {
-            Some(own) if own.id() == shard && own.is_free() => {
-                self.read_here(client, id, spec, args)
-            }
-            _ => self.read_remote(client, id, spec, (slot, shard), args),
+            Some(own) if own.id() == shard && own.is_free() => self.read_here(client, request),
+            _ => self.read_remote(client, request, slot, shard),
         }
     }
 
     /// Runs a read on this core's shard, which is free.
     #[inline]
-    fn read_here(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Flow {
+    fn read_here(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
         let Some(own) = &mut self.shard else {
             return Flow::Continue;
         };
@@ -85,28 +73,22 @@ impl Engine {
     fn read_remote(
         &mut self,
         client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        (slot, shard): (u16, usize),
-        args: Args<'_>,
+        request: Request<'_>,
+        slot: u16,
+        shard: usize,
     ) -> Flow {
+        let Request { id, spec, args } = request;
         let core = self.layout.core_of(shard);
         if core == self.core {
             // Lent keys come home by the log's order: so does the read.
-            return self.read_in_order(client, id, spec, slot, args);
+            return self.read_in_order(client, request, slot);
         }
         if !client.reads.has_room() {
             return Flow::Wait;
         }
         client.reads.begin();
-        let caller = Caller {
-            client: id,
-            seq: client.await_remote(),
-            core: Caller::core(self.core, client.session.tracking.remembers()),
-            read: true,
-            ordered: false,
-            protocol: client.session.protocol,
-        };
+        let seq = client.await_remote();
+        let caller = client.caller(self.core, id, seq);
         let reads = &mut self.out.reads[core];
         let command = (spec.id, slot, client.session.db);
         write_command(client, &self.catalog, &mut reads.commands, command, args);
@@ -140,14 +122,8 @@ impl Engine {
 
     /// A read that travels with the batch: behind the writes of its connection, or until the
     /// leader has told how new it must be.
-    fn read_in_order(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        slot: u16,
-        args: Args<'_>,
-    ) -> Flow {
+    fn read_in_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
+        let Request { id, spec, args } = request;
         if !self.has_room() || !client.reads.has_room() {
             return Flow::Wait;
         }
@@ -156,20 +132,15 @@ impl Engine {
     }
 
     /// A read over several shards: it takes a position in the log's order.
-    pub(super) fn read_all(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Flow {
+    pub(super) fn read_all(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
         if !self.has_room() || client.has_remote() || !client.reads.has_room() {
             return Flow::Wait;
         }
         let is_apart = self.layout.shards == 1 && !self.is_heard(client, spec);
         let alone = is_apart && !client.has_ordered() && self.reads_now(client);
         if alone && self.shard.as_ref().is_some_and(|own| own.is_free()) {
-            return self.read_here(client, id, spec, args);
+            return self.read_here(client, request);
         }
         self.push_read(client, id, spec.id, mutation::MANY, args);
         Flow::Continue
@@ -202,12 +173,8 @@ impl Engine {
     /// Whom to answer place `seq` of a connection, for a read in the log's order.
     pub(super) fn read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
-            client: id,
-            seq,
-            core: Caller::core(self.core, client.session.tracking.remembers()),
-            read: true,
             ordered: true,
-            protocol: client.session.protocol,
+            ..client.caller(self.core, id, seq)
         }
     }
 

@@ -172,7 +172,15 @@ fn with(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     let consistency = client.session.consistency;
     client.session.consistency = levels.consistency.or(consistency);
     let flow = match engine.admit(client, &resolve(inner), inner) {
-        Ok(spec) => engine.route(client, id, spec, inner, durability),
+        Ok(spec) => engine.route(
+            client,
+            Request {
+                id,
+                spec,
+                args: inner,
+            },
+            durability,
+        ),
         Err(flow) => flow,
     };
     client.session.consistency = consistency;

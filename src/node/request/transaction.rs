@@ -23,7 +23,7 @@ use crate::eventual::NO_WATCH;
 use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::node::core::engine::Engine;
 use crate::pubsub::Scripts;
-use crate::resp::{Args, Error, Reply, Span, reply_bytes, reply_line};
+use crate::resp::{Error, OwnedArgs, Reply, reply_bytes, reply_line};
 use crate::session::{Progress, Transaction, Watched};
 use crate::slot::slot_of;
 
@@ -223,10 +223,17 @@ impl Engine {
             monitor::show_queued(self, client, &transaction);
         }
         let watched = client.session.unwatch();
-        let (buffer, spans) = self.exec_arguments(write_watched(&watched), &transaction);
+        // The logged `EXEC` has the watched keys, then the queued commands.
+        let mut exec = OwnedArgs::unnamed([write_watched(&watched)]);
+        let logged = transaction
+            .queued
+            .iter()
+            .filter(|one| !self.is_queued_apart(one));
+        logged.for_each(|queued| exec.push(queued));
+        let args = exec.args();
         let writes = transaction.writes;
         if has_own {
-            let asks_nothing = watched.is_empty() && spans.len() == 2;
+            let asks_nothing = watched.is_empty() && args.len() == 2;
             transaction.progress = match asks_nothing {
                 true => Progress::Answered(b"*0\r\n".to_vec()),
                 false => Progress::Keys,
@@ -236,7 +243,6 @@ impl Engine {
                 return self.execute_own(client, id);
             }
         }
-        let args = Args::new(&buffer, &spans);
         if writes {
             let durability = client.session.durability;
             self.push_write(client, id, EXEC, mutation::MANY, args, durability);
@@ -250,31 +256,6 @@ impl Engine {
         // Sent, or refused at once.
         client.session.transaction = None;
         Flow::Continue
-    }
-
-    /// The arguments of the logged `EXEC`: the watched keys, which are in `buffer`, and the queued commands.
-    fn exec_arguments(
-        &self,
-        mut buffer: Vec<u8>,
-        transaction: &Transaction,
-    ) -> (Vec<u8>, Vec<Span>) {
-        let mut spans = vec![
-            Span { start: 0, end: 0 },
-            Span {
-                start: 0,
-                end: buffer.len() as u32,
-            },
-        ];
-        let logged = transaction.queued.iter();
-        for queued in logged.filter(|one| !self.is_queued_apart(one)) {
-            let start = buffer.len() as u32;
-            buffer.extend_from_slice(queued);
-            spans.push(Span {
-                start,
-                end: buffer.len() as u32,
-            });
-        }
-        (buffer, spans)
     }
 
     /// Goes on with a transaction whose commands on keys were sent: once they have been answered,
@@ -326,7 +307,7 @@ impl Engine {
                 _ if client.is_full() || client.out.len() > written_max => Flow::Wait,
                 Some((spec, db, args)) if self.is_apart(spec, db) => {
                     let durability = client.session.durability;
-                    self.route(client, id, spec, args, durability)
+                    self.route(client, Request { id, spec, args }, durability)
                 }
                 _ => {
                     let length = reply_bytes(&replies[at..]).unwrap_or(replies.len() - at);

@@ -1,6 +1,6 @@
 //! Writes: into the turn's batch.
 
-use crate::client::{Client, Flow, write_command};
+use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{Group, KEEP, Spec, brings_new, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
@@ -19,11 +19,10 @@ impl Engine {
     pub(super) fn write(
         &mut self,
         client: &mut Client,
-        id: u64,
-        spec: &'static Spec,
-        args: Args<'_>,
+        request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
+        let Request { id, spec, args } = request;
         if !self.has_room() || client.has_remote() {
             return Flow::Wait;
         }
@@ -54,16 +53,14 @@ impl Engine {
             return client.refuse(Unavailable::NoReplicas.into());
         };
         client.written = self.writes.number();
+        let seq = match all {
+            true => client.await_guarded(),
+            false => client.await_ordered(),
+        };
         let caller = Caller {
-            client: id,
-            seq: match all {
-                true => client.await_guarded(),
-                false => client.await_ordered(),
-            },
-            core: Caller::core(self.core, client.session.tracking.remembers()),
             read: false,
             ordered: true,
-            protocol: client.session.protocol,
+            ..client.caller(self.core, id, seq)
         };
         let db = client.session.db;
         let is_memory_full = self.is_memory_full();
