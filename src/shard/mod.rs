@@ -29,8 +29,6 @@ mod execute;
 mod gathered;
 mod heard;
 mod loan;
-mod order;
-mod propagation;
 mod replace;
 mod wait;
 mod waiting;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::address::NodeAddress;
+use crate::catalog::version;
 use crate::config::Config;
 use crate::discovery::Finder;
 use crate::error::{Fatal, Unavailable};
@@ -575,5 +576,20 @@ impl Cluster {
         let answer =
             answer.inspect_err(|error| *self.unheard.borrow_mut() = Some(error.to_string()));
         answer.ok()
+    }
+}
+
+impl Cluster {
+    /// The lowest version that every member speaks; `None` where one does not answer.
+    pub async fn spoken_by_all(&self) -> Option<u16> {
+        let mut lowest = version::spoken();
+        for one in self.rpc.group.state().members {
+            if one.member.id != self.own.id {
+                let address = one.member.address.parse().ok()?;
+                let told = self.who_is_at(&address).await?;
+                lowest = lowest.min(told.speaks);
+            }
+        }
+        Some(lowest)
     }
 }

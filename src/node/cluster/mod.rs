@@ -22,5 +22,4 @@ pub mod rpc;
 pub mod sentinel;
 pub mod survey;
 pub mod touches;
-mod versions;
 pub mod view;

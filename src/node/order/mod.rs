@@ -11,7 +11,6 @@
 //! (`crate::shard`).
 
 mod batching;
-mod deliver;
 pub mod entry;
 mod eviction;
 pub mod forward;

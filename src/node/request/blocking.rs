@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::client::{Client, Clients, Flow, Request, Wait};
 use crate::clock;
-use crate::command::{Route, Spec, mutation};
+use crate::command::{Route, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::core::engine::Engine;

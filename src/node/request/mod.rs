@@ -22,7 +22,6 @@ pub mod dispatch;
 mod features;
 mod functions;
 mod monitor;
-mod pause;
 mod read;
 mod report;
 mod save;

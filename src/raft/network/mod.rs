@@ -47,7 +47,6 @@ mod requests;
 mod secured_tests;
 mod sending;
 mod serving;
-mod start;
 #[cfg(test)]
 mod tests;
 mod transport;

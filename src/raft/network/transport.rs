@@ -12,6 +12,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
+use crate::address::NodeAddress;
+use crate::catalog::version;
+use crate::error::Fatal;
+use crate::limits::{PEER_AWAITS_COMMITS_MS, PEER_SWEEP_MS};
+use crate::log::Log;
+use crate::metrics::Histogram;
+use crate::raft::Group;
+use crate::raft::applier::{Applier, VoteStore};
+use crate::raft::group::GroupOptions;
+use crate::raft::peers::{NoPeers, Peers};
+use crate::raft::types::Vote;
+use crate::rt::Moment;
+use crate::rt::net::{self, Listener, Stream};
+
 use super::admission::{ADVICE, Admission, Door, Strangers};
 use super::architecture::Architecture;
 use super::channel::{PeerCertificates, Tls};
@@ -23,15 +37,6 @@ use super::link::{Link, Own, Target, Waiting, answered};
 use super::receiving::Receiver;
 use super::repeater::{self, Repeater};
 use super::{CallError, PeerHandler};
-use crate::address::NodeAddress;
-use crate::catalog::version;
-use crate::error::Fatal;
-use crate::limits::{PEER_AWAITS_COMMITS_MS, PEER_SWEEP_MS};
-use crate::metrics::Histogram;
-use crate::raft::Group;
-use crate::raft::types::Vote;
-use crate::rt::Moment;
-use crate::rt::net::{self, Listener, Stream};
 
 /// What a node's transport needs to know.
 #[derive(Clone)]
@@ -415,5 +420,27 @@ async fn look_after(shared: Rc<Shared>) {
         let since = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
         let mut asked = shared.asked.borrow_mut();
         asked.retain(|_, at| now.saturating_duration_since(*at) < since);
+    }
+}
+
+impl Group {
+    /// Starts this member, see [`start_with`](Group::start_with). `transport` is its way to other
+    /// nodes, [`serve`](Transport::serve) theirs to it.
+    ///
+    /// # Errors
+    /// [`Fatal::Corrupt`] where log, vote and checkpoint contradict each other, [`Fatal::Setup`]
+    /// where the options do.
+    pub async fn start(
+        options: GroupOptions,
+        log: Rc<dyn Log>,
+        votes: Rc<dyn VoteStore>,
+        applier: Rc<dyn Applier>,
+        transport: Option<Transport>,
+    ) -> Result<Group, Fatal> {
+        let peers: Rc<dyn Peers> = match transport {
+            Some(transport) => Rc::new(transport),
+            None => Rc::new(NoPeers),
+        };
+        Self::start_with(options, log, votes, applier, peers).await
     }
 }
