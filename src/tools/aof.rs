@@ -61,7 +61,7 @@ impl<R: Read> Reader<R> {
             let rest = &self.buffer[self.start + ahead..];
             let damaged = |why: &str| {
                 let at = self.position + ahead as u64;
-                format!("damaged at byte {at}: {why}")
+                format!("corrupt at byte {at}: {why}")
             };
             let length = match rest.first() {
                 None => None,
@@ -97,7 +97,7 @@ impl<R: Read> Reader<R> {
             }
             if is("multi") {
                 let at = self.position + ahead as u64;
-                return Err(format!("damaged at byte {at}: MULTI inside a transaction"));
+                return Err(format!("corrupt at byte {at}: MULTI inside a transaction"));
             }
             ahead += length;
         }

@@ -275,5 +275,5 @@ pub fn show_left_out(left_out: &LeftOut<'_>) -> String {
 }
 
 pub fn damaged(db: u64, key: &[u8]) -> String {
-    format!("damaged value in {}", show_key(db, key))
+    format!("corrupt value in {}", show_key(db, key))
 }
