@@ -304,7 +304,7 @@ impl<W: Wires> SimulatedCore<W> {
         let mut busy = engine.receive(wires);
         busy |= engine.expire_turn();
         busy |= engine.capture_turn(wires, &self.parker);
-        busy |= engine.slot_scan_turn();
+        busy |= engine.scan_slot();
         busy |= engine.replace_turn(wires, &self.parker);
         busy |= wires.resume(engine);
         if engine.take_open() {
