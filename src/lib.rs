@@ -159,6 +159,7 @@ pub mod layout;
 pub mod limits;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod slot;
+mod sync;
 mod version;
 
 #[cfg_attr(not(internal_docs), doc(hidden))]

@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use crc::{CRC_16_XMODEM, Crc};
+
 /// Slots of the key space.
 pub const SLOTS: usize = 16384;
 
@@ -36,30 +38,9 @@ pub fn slots_of(shard: usize, shards: usize) -> Range<u16> {
 }
 
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| {
-        (crc << 8) ^ CRC16[((crc >> 8) as u8 ^ byte) as usize]
-    })
+    const XMODEM: &Crc<u16> = &Crc::<u16>::new(&CRC_16_XMODEM);
+    XMODEM.checksum(bytes)
 }
-
-const CRC16: [u16; 256] = {
-    let mut table = [0u16; 256];
-    let mut i = 0;
-    while i < 256 {
-        let mut crc = (i as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 != 0 {
-                (crc << 1) ^ 0x1021
-            } else {
-                crc << 1
-            };
-            bit += 1;
-        }
-        table[i] = crc;
-        i += 1;
-    }
-    table
-};
 
 #[cfg(test)]
 mod tests {

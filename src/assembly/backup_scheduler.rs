@@ -4,7 +4,7 @@
 //! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
 //! make one between them. The leader makes it; another node takes over if the leader has not.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
@@ -15,6 +15,7 @@ use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
 use crate::psync::{Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED;
+use crate::sync::{Mutex, unpoisoned};
 
 /// After how long a place is tried again that was in trouble.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -52,14 +53,9 @@ struct Deferred {
 }
 
 impl BackupScheduler {
-    /// Each change leaves the state whole: a poisoned lock does no harm.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn configure(&self, config: &Config) {
         let plan = config.backup_plan();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.plan != plan {
             state.plan = plan;
             self.changed.notify_all();
@@ -68,20 +64,20 @@ impl BackupScheduler {
 
     /// Raft core: whether this node leads. Answers who waits for its data.
     pub fn tell(&self, leads: bool) -> Option<SnapshotRequest> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.leads = leads;
         state.asked.take()
     }
 
     /// `None`: no backups are made.
     pub fn info(&self) -> Option<BackupInfo> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.plan.as_ref().map(|_| state.info.clone())
     }
 
     /// The node has stopped.
     pub fn end(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.has_ended, state.asked) = (true, None);
         self.changed.notify_all();
     }
@@ -91,7 +87,7 @@ impl BackupScheduler {
     /// # Errors
     /// The system has no thread.
     pub fn spawn(self: &Arc<Self>) -> std::io::Result<()> {
-        if self.lock().plan.is_none() {
+        if self.state.lock().plan.is_none() {
             return Ok(());
         }
         let backups = self.clone();
@@ -104,7 +100,7 @@ impl BackupScheduler {
         let mut deferred = Deferred::default();
         while let Some(plan) = self.await_time(known.as_ref(), pause) {
             let stepped = self.step(&plan, &mut deferred);
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.info.is_running = false;
             pause = match stepped {
                 Ok(pause) => pause,
@@ -127,15 +123,14 @@ impl BackupScheduler {
     /// Waits so long, or until the plan is another one. `None`: the node ends.
     fn await_time(&self, known: Option<&BackupPlan>, pause: Duration) -> Option<BackupPlan> {
         let begun = Instant::now();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         loop {
             let left = pause.saturating_sub(begun.elapsed());
             let plan = state.plan.clone().filter(|_| !state.has_ended)?;
             if left.is_zero() || known.is_some_and(|known| *known != plan) {
                 return Some(plan);
             }
-            let waited = self.changed.wait_timeout(state, left);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = unpoisoned(self.changed.wait_timeout(state, left)).0;
         }
     }
 
@@ -147,7 +142,7 @@ impl BackupScheduler {
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
         if let Some(newest) = location.newest()? {
             // It may be from before a restart, or another node's.
-            let info = &mut self.lock().info;
+            let info = &mut self.state.lock().info;
             if newest.begun_s * 1000 > info.last_ms {
                 (info.last_ms, info.last_bytes) = (newest.begun_s * 1000, newest.bytes);
             }
@@ -162,13 +157,13 @@ impl BackupScheduler {
             let wait_s = late_s / 2 + rand::random::<u64>() % (late_s / 2 + 1);
             (deferred.period_s, deferred.until_s) = (begun_s, now_s + wait_s);
         }
-        if !self.lock().leads && now_s < deferred.until_s {
+        if !self.state.lock().leads && now_s < deferred.until_s {
             return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
         let name = backup_store::name(now_s);
         let copied = self.copy(&location, &name)?;
         tracing::info!("backup {}: {copied}", location.path(&name).display());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.info.last_ms = clock::now_ms();
         (state.info.last_bytes, state.info.trouble) = (copied.bytes, None);
         drop(state);
@@ -180,7 +175,7 @@ impl BackupScheduler {
 
     fn copy(&self, location: &Location, name: &str) -> Result<Copied, String> {
         let (asked, given) = bounded(1);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.has_ended {
             (state.info.is_running, state.asked) = (true, Some(asked));
         }

@@ -1,11 +1,12 @@
 //! Lets other threads wait until a node has started or stopped.
 
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::task::{Context, Poll, Waker};
 
 use crate::error::Fatal;
-use crate::inprocess::{Error, wait};
+use crate::inprocess::Error;
+use crate::sync::{Mutex, block_on, unpoisoned};
 
 /// How far a node has come.
 #[derive(Default)]
@@ -26,14 +27,9 @@ struct State {
 }
 
 impl Lifecycle {
-    /// Each change leaves the state whole: a poisoned lock does no harm.
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A core has made its first turn.
     pub fn core_began(&self) {
-        self.state().cores_begun += 1;
+        self.state.lock().cores_begun += 1;
         self.begun.notify_all();
     }
 
@@ -42,15 +38,14 @@ impl Lifecycle {
     /// # Errors
     /// The node has ended instead.
     pub fn wait_begun(&self, cores: usize) -> Result<(), Fatal> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             match &state.ended {
                 Some(Err(why)) => return Err(Fatal::Setup(why.clone())),
                 Some(Ok(())) => return Err(Fatal::Setup("the node was stopped".into())),
                 None if state.cores_begun == cores => return Ok(()),
                 None => {
-                    let waited = self.begun.wait(state);
-                    state = waited.unwrap_or_else(PoisonError::into_inner);
+                    state = unpoisoned(self.begun.wait(state));
                 }
             }
         }
@@ -58,7 +53,7 @@ impl Lifecycle {
 
     /// The node has ended.
     pub fn end(&self, result: Result<(), String>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.ended = Some(result);
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
@@ -68,7 +63,7 @@ impl Lifecycle {
 
     /// How the node ended, if it has.
     pub fn ended(&self) -> Option<Result<(), Error>> {
-        let ended = self.state().ended.clone();
+        let ended = self.state.lock().ended.clone();
         ended.map(|result| result.map_err(Error::Stopped))
     }
 }
@@ -99,7 +94,7 @@ impl Ending {
     /// # Errors
     /// See [`Ending`].
     pub fn wait(self) -> Result<(), Error> {
-        wait::wait(self)
+        block_on(self)
     }
 }
 
@@ -108,7 +103,7 @@ impl Future for Ending {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let lifecycle = self.lifecycle.clone();
-        let mut state = lifecycle.state();
+        let mut state = lifecycle.state.lock();
         if let Some(result) = state.ended.clone() {
             return Poll::Ready(result.map_err(Error::Stopped));
         }
@@ -128,7 +123,7 @@ impl Future for Ending {
 impl Drop for Ending {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let mut state = self.lifecycle.state();
+            let mut state = self.lifecycle.state.lock();
             state.waiting.retain(|(other, _)| *other != number);
         }
     }

@@ -1,7 +1,7 @@
 //! Node state that the Raft core publishes for other threads: role, cluster view and users.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use crate::acl::Users;
@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
 use crate::raft::Role;
 use crate::server::Everywhere;
+use crate::sync::Mutex;
 
 use super::backup_scheduler::BackupScheduler;
 use super::replicaof_thread::ReplicaofState;
@@ -59,21 +60,13 @@ impl Default for NodeState {
 }
 
 impl NodeState {
-    fn lock(&self) -> MutexGuard<'_, ClusterView> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_users(&self) -> MutexGuard<'_, Arc<Users>> {
-        self.users.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Publishes the Raft core's state, and hands the backup scheduler a snapshot if it waits for one
     /// and the node `serves`.
     pub fn publish(&self, engine: &Engine, serves: bool) {
         let leads = engine.leads();
-        self.lock_users().clone_from(engine.users());
+        self.users.lock().clone_from(engine.users());
         if let Some(view) = engine.cluster_view() {
-            *self.lock() = view;
+            *self.view.lock() = view;
         }
         self.leads.store(leads, Ordering::Release);
         self.wake();
@@ -93,25 +86,21 @@ impl NodeState {
 
     /// Wakes `waker` once there is another view, or the node has stopped.
     pub fn wake_at_next(&self, waker: &Waker) {
-        let mut watching = self.watching();
+        let mut watching = self.watching.lock();
         if !watching.iter().any(|other| other.will_wake(waker)) {
             watching.push(waker.clone());
         }
     }
 
-    fn watching(&self) -> MutexGuard<'_, Vec<Waker>> {
-        self.watching.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake(&self) {
         // A waker may do anything: it is called without the lock.
-        let watching = std::mem::take(&mut *self.watching());
+        let watching = std::mem::take(&mut *self.watching.lock());
         watching.into_iter().for_each(Waker::wake);
     }
 
     /// The node has stopped.
     pub fn end(&self) {
-        let mut view = self.lock();
+        let mut view = self.view.lock();
         (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);
         self.leads.store(false, Ordering::Release);
         self.replicaof.end();
@@ -125,10 +114,10 @@ impl NodeState {
     }
 
     pub fn view(&self) -> ClusterView {
-        self.lock().clone()
+        self.view.lock().clone()
     }
 
     pub fn users(&self) -> Arc<Users> {
-        self.lock_users().clone()
+        self.users.lock().clone()
     }
 }

@@ -1,7 +1,7 @@
 //! The thread that replicates from a `REPLICAOF` source while this node leads; see [`crate::replicaof`].
 
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 use crate::catalog::{Dropped, Source};
@@ -11,6 +11,7 @@ use crate::config::{Config, Durability};
 use crate::inprocess::{Call, CallQueue, Origin, Reply, Request};
 use crate::replicaof::{Applied, Cluster, follow_sources};
 use crate::resp_client::Endpoint;
+use crate::sync::{Mutex, unpoisoned};
 use crate::tls::{self, Shown};
 
 /// What the thread and the Raft core tell each other.
@@ -31,14 +32,9 @@ struct State {
 }
 
 impl ReplicaofState {
-    /// Each change leaves the state whole: a poisoned lock does no harm.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Raft core: whether this node leads, and what the catalog says.
     pub fn tell(&self, leads: bool, source: Option<&Source>, cluster_version: u16) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.cluster_version = cluster_version;
         if state.leads != leads || state.source.as_deref() != source {
             state.leads = leads;
@@ -48,16 +44,16 @@ impl ReplicaofState {
     }
 
     pub fn configure(&self, config: &Config) {
-        self.lock().config = config.clone();
+        self.state.lock().config = config.clone();
     }
 
     pub fn report(&self) -> FollowReport {
-        self.lock().report.clone()
+        self.state.lock().report.clone()
     }
 
     /// The node has stopped.
     pub fn end(&self) {
-        self.lock().has_ended = true;
+        self.state.lock().has_ended = true;
         self.changed.notify_all();
     }
 }
@@ -83,7 +79,7 @@ impl ReplicaofThread {
 impl Cluster for ReplicaofThread {
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
         let begun = Instant::now();
-        let mut state = self.replicaof.lock();
+        let mut state = self.replicaof.state.lock();
         let number = state.source.as_ref().map(|source| source.number);
         loop {
             let left = at_least.saturating_sub(begun.elapsed());
@@ -97,27 +93,26 @@ impl Cluster for ReplicaofThread {
                 }
                 Some(_) => self.replicaof.changed.wait_timeout(state, left),
                 None => {
-                    let waited = self.replicaof.changed.wait(state);
-                    state = waited.unwrap_or_else(PoisonError::into_inner);
+                    state = unpoisoned(self.replicaof.changed.wait(state));
                     continue;
                 }
             };
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = unpoisoned(waited).0;
         }
     }
 
     fn still_follows(&self, source: &Source) -> bool {
-        let state = self.replicaof.lock();
+        let state = self.replicaof.state.lock();
         let is_same = |now: &Arc<Source>| now.number == source.number && now.is_followed();
         state.leads && !state.has_ended && state.source.as_ref().is_some_and(is_same)
     }
 
     fn version(&self) -> u16 {
-        self.replicaof.lock().cluster_version
+        self.replicaof.state.lock().cluster_version
     }
 
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
-        let config = self.replicaof.lock().config.clone();
+        let config = self.replicaof.state.lock().config.clone();
         let (user, password) = config.source_login();
         let mut endpoint = Endpoint {
             host: source.host.clone(),
@@ -168,6 +163,6 @@ impl Cluster for ReplicaofThread {
     }
 
     fn report(&self, change: &mut dyn FnMut(&mut FollowReport)) {
-        change(&mut self.replicaof.lock().report);
+        change(&mut self.replicaof.state.lock().report);
     }
 }

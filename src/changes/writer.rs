@@ -2,12 +2,14 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+
+use crate::sync::Mutex;
 
 use super::buffer::{ChangeBuffer, Part};
 use super::consumer::{Asked, Consumer};
@@ -72,7 +74,7 @@ impl FeedWriter {
     pub fn end(&self) {
         // It may have ended by itself.
         let _ = self.sender.send(Message::End);
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let thread = self.thread.lock();
         if let Some(thread) = { thread }.take() {
             // A panic was reported by the thread itself.
             let _ = thread.join();

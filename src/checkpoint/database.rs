@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fjall::compaction::Leveled;
@@ -11,6 +11,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use crate::database::{self, fatal};
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_LAYERS_MAX;
+use crate::sync::Mutex;
 
 use super::meta::{CheckpointMeta, Layer, Origin, image_name};
 use super::migration::migrate;
@@ -66,13 +67,13 @@ impl CheckpointDb {
     }
 
     pub fn newest(&self) -> Option<CheckpointMeta> {
-        Some(self.lock_newest().as_ref()?.meta.clone())
+        Some(self.newest.lock().as_ref()?.meta.clone())
     }
 
     /// The newest checkpoint with its rows, which stay readable while they are held. `None` also
     /// after a failure.
     pub fn pinned(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
-        let newest = self.lock_newest();
+        let newest = self.newest.lock();
         let newest = newest.as_ref()?;
         Some((newest.meta.clone(), newest.images.clone()?))
     }
@@ -83,18 +84,10 @@ impl CheckpointDb {
         Ok(self.pinned())
     }
 
-    fn lock_newest(&self) -> MutexGuard<'_, Option<Newest>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Database>> {
-        self.database.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The database, opened anew after a failure. What its manifest says then rules: the write of
     /// one may have succeeded all the same. Blocks.
     fn database(&self) -> Result<Database, Fatal> {
-        let mut place = self.lock();
+        let mut place = self.database.lock();
         if let Some(database) = &*place {
             return Ok(database.clone());
         }
@@ -102,16 +95,16 @@ impl CheckpointDb {
         database::guarded(&self.dir, || migrate(&self.dir, &database))?;
         let newest = database::guarded(&self.dir, || read_manifest(&self.dir, &database))?;
         outrun(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
-        *self.lock_newest() = newest;
+        *self.newest.lock() = newest;
         Ok(place.insert(database).clone())
     }
 
     /// Lets go of a database that may be poisoned.
     pub fn discard(&self) {
-        if let Some(newest) = &mut *self.lock_newest() {
+        if let Some(newest) = &mut *self.newest.lock() {
             newest.images = None;
         }
-        *self.lock() = None;
+        *self.database.lock() = None;
     }
 
     /// An empty image for the rows of a checkpoint. Blocks.
@@ -158,7 +151,7 @@ impl CheckpointDb {
             .map_err(io_error)?;
         manifest.insert(NEWEST, meta.to_bytes()).map_err(io_error)?;
         settle(database, &manifest)?;
-        *self.lock_newest() = Some(Newest {
+        *self.newest.lock() = Some(Newest {
             meta: meta.clone(),
             images: Some(images),
         });
@@ -183,7 +176,7 @@ impl CheckpointDb {
 
     /// Whether a failure has closed the database.
     pub fn is_closed(&self) -> bool {
-        self.lock().is_none()
+        self.database.lock().is_none()
     }
 
     pub fn dir(&self) -> &Path {

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use futures::Stream;
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_EXPORT_PIECES;
 use crate::rt::Crossing;
+use crate::sync::{Mutex, unpoisoned};
 
 use super::database::CheckpointDb;
 use super::load::read;
@@ -106,7 +107,7 @@ impl Walk {
         let sink = Mutex::new(sink);
         let take = |_| {
             |chunk: Vec<u8>| {
-                let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut sink = sink.lock();
                 sink(chunk)
             }
         };
@@ -124,7 +125,7 @@ impl Stream for Export {
         {
             this.pipe.close(Err(error));
         }
-        let mut state = this.pipe.lock();
+        let mut state = this.pipe.state.lock();
         if let Some(piece) = state.pieces.pop_front() {
             this.pipe.taken.notify_one();
             return Poll::Ready(Some(Ok(piece.into())));
@@ -141,7 +142,7 @@ impl Stream for Export {
 
 impl Drop for Export {
     fn drop(&mut self) {
-        self.pipe.lock().dropped = true;
+        self.pipe.state.lock().dropped = true;
         self.pipe.taken.notify_one();
         if let Some(reading) = self.start.take() {
             // The last hold on a superseded image removes its files: not on an executor.
@@ -162,7 +163,7 @@ impl Reading {
     fn read(&self, pipe: &Pipe) -> Result<(), Fatal> {
         // One shard is read by one thread: the lock is never waited for.
         let cutter = Mutex::<Cutter>::default();
-        let cut = || cutter.lock().unwrap_or_else(PoisonError::into_inner);
+        let cut = || cutter.lock();
         pipe.put(cut().head())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
@@ -186,18 +187,11 @@ impl Reading {
 }
 
 impl Pipe {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Hands a piece over, waiting for room.
     fn put(&self, piece: Vec<u8>) -> Result<(), Fatal> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while state.pieces.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {
-            state = self
-                .taken
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.taken.wait(state));
         }
         if state.dropped {
             return Err(Fatal::Setup("the checkpoint's reader has closed".into()));
@@ -210,7 +204,7 @@ impl Pipe {
     }
 
     fn close(&self, result: io::Result<()>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.end = Some(result);
         if let Some(waker) = state.waiting.take() {
             waker.wake();

@@ -9,10 +9,11 @@ use futures::stream;
 
 use crate::keyspace::Keyspace;
 use crate::limits::CHECKPOINT_PIECE_BYTES;
+use crate::sync::block_on;
 use crate::value::Digest;
 use crate::value::chunk::{begin_chunk, put_catalog};
 
-use super::tests::{copy_at_once, load, model, wait, write};
+use super::tests::{copy_at_once, load, model, write};
 use super::*;
 
 /// The pieces of a checkpoint of a store of its own, with what they make.
@@ -21,17 +22,17 @@ fn pieces(seed: u64, index: u64, entries: u64) -> (CheckpointMeta, Vec<Bytes>) {
     let store = Store::open(dir.path()).unwrap();
     write(&store, index, &model(seed, entries), 3);
     let (meta, export) = store.export().unwrap();
-    let pieces = wait(export.map(|piece| piece.unwrap()).collect::<Vec<Bytes>>());
+    let pieces = block_on(export.map(|piece| piece.unwrap()).collect::<Vec<Bytes>>());
     (meta, pieces)
 }
 
 fn take_all(import: &mut Import, pieces: &[Bytes]) -> std::io::Result<()> {
-    wait(import.take_all(stream::iter(pieces.iter().cloned().map(Ok))))
+    block_on(import.take_all(stream::iter(pieces.iter().cloned().map(Ok))))
 }
 
 /// Begins to receive, waiting until what the one before left is cleared away.
 fn import(store: &Store, meta: &CheckpointMeta) -> Import {
-    wait(store.idle());
+    block_on(store.idle());
     store.import(meta.origin.clone()).unwrap()
 }
 
@@ -67,20 +68,20 @@ fn a_damaged_piece_is_refused_and_the_one_before_stands() {
     ] {
         let mut import = import(&store, &meta);
         assert!(take_all(&mut import, &bad).is_err());
-        assert!(wait(import.finish()).is_err());
+        assert!(block_on(import.finish()).is_err());
         assert_eq!(store.newest().unwrap().origin.index, 5);
     }
     for broken in [0, 5, last] {
         let mut import = import(&store, &meta);
         let cut = take_all(&mut import, &pieces[..broken]).unwrap_err();
         assert_eq!(cut.kind(), std::io::ErrorKind::UnexpectedEof);
-        assert!(wait(import.finish()).is_err());
+        assert!(block_on(import.finish()).is_err());
     }
     let mut import = import(&store, &meta);
     take_all(&mut import, &pieces).unwrap();
     // Complete, and still not in place.
     assert!(load(&store, 2).unwrap().unwrap().1 == own);
-    let received = wait(import.finish()).unwrap();
+    let received = block_on(import.finish()).unwrap();
     assert_eq!(
         (received.entries, received.origin),
         (meta.entries, meta.origin)
@@ -112,7 +113,7 @@ fn what_was_announced_must_come() {
     let mut import = import(&store, &meta);
     let refused = take_all(&mut import, &forged).unwrap_err();
     assert!(refused.to_string().contains(", expected"), "{refused}");
-    assert!(wait(import.finish()).is_err());
+    assert!(block_on(import.finish()).is_err());
     assert!(store.newest().is_none());
 }
 
@@ -134,13 +135,13 @@ fn a_crash_at_any_moment_of_a_receipt_leaves_one_whole_checkpoint() {
     let mut import = import(&store, &meta);
     moment("begun");
     for piece in &pieces[..pieces.len() / 2] {
-        wait(import.take(piece)).unwrap();
+        block_on(import.take(piece)).unwrap();
     }
     moment("half");
     take_all(&mut import, &pieces[pieces.len() / 2..]).unwrap();
     moment("received");
-    wait(import.finish()).unwrap();
-    wait(store.idle());
+    block_on(import.finish()).unwrap();
+    block_on(store.idle());
     moment("installed");
     let found: Vec<u64> = crashes
         .iter()
@@ -172,7 +173,7 @@ fn one_checkpoint_is_written_at_a_time_whoever_it_is_from() {
         "until it is in place or let go"
     );
     drop(import);
-    wait(store.idle());
+    block_on(store.idle());
     assert!(store.newest().is_none());
     write(&store, 5, &model(1, 10), 1);
 }
@@ -184,7 +185,7 @@ fn take_part(supply: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> 
             SnapshotPart::Chunk(chunk) => {
                 keyspace.install_chunk(&chunk).unwrap();
             }
-            SnapshotPart::NotYet => wait(supply.ready(shard)),
+            SnapshotPart::NotYet => block_on(supply.ready(shard)),
             end => return end,
         }
     }
@@ -218,7 +219,7 @@ fn shards_are_supplied_together() {
                 });
             }
             std::thread::sleep(std::time::Duration::from_millis(100));
-            wait(supply.ready(shards - 1));
+            block_on(supply.ready(shards - 1));
             assert!(matches!(
                 supply.take(shards - 1),
                 SnapshotPart::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
@@ -229,7 +230,7 @@ fn shards_are_supplied_together() {
                 SnapshotPart::Whole
             ));
         });
-        wait(supply.whole()).unwrap();
+        block_on(supply.whole()).unwrap();
         let mut sum = Digest::default();
         for keyspace in &keyspaces {
             sum += keyspace.digest();
@@ -252,9 +253,9 @@ fn a_supply_that_fails_fails_for_every_shard() {
         panic!("told to go on");
     };
     assert_eq!(why, "shard 1 cannot");
-    assert!(wait(supply.whole()).is_err());
+    assert!(block_on(supply.whole()).is_err());
     // What nobody takes is not read to its end, and the store can go.
     let unread = store.supply(1).unwrap();
-    wait(unread.ready(0));
+    block_on(unread.ready(0));
     drop((unread, supply));
 }

@@ -1,30 +1,20 @@
 //! Checkpoints on checkpoints, against a model that forgets nothing.
 
+use crate::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
+use crate::rt::dice::Dice;
+use crate::sync::block_on;
+
 use super::row::{OTHER_SLOT, REMOVED_SLOT};
 use super::tests::{
     Below, Model, begin, crash_at_any_moment, feed, images, load, model, refusal, row_of, tamper,
-    wait, write,
+    write,
 };
 use super::*;
-use crate::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
 
 const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
 
-/// A sequence of numbers that looks random.
-struct Draws(u64);
-
-impl Draws {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (self.0 >> 33) as usize % bound
-    }
-}
-
 /// Changes, removes and adds a few keys, small ones and those of several rows.
-fn change(model: &mut Model, draws: &mut Draws) {
+fn change(model: &mut Model, draws: &mut Dice) {
     let values: Vec<_> = model.values().cloned().collect();
     let keys: Vec<_> = model.keys().cloned().collect();
     for number in 0..30 {
@@ -58,14 +48,14 @@ fn write_changes(
         databases,
     });
     feed(&writer, now, before, shards);
-    wait(writer.finish()).unwrap()
+    block_on(writer.finish()).unwrap()
 }
 
 #[test]
 fn layers_come_to_the_same_as_the_whole() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path()).unwrap();
-    let mut draws = Draws(7);
+    let mut draws = Dice(7);
     let mut now = model(1, 3000);
     let mut newest = write(&store, 1, &now, 3);
     let (mut layers, mut bases) = (0, 0);
@@ -77,7 +67,7 @@ fn layers_come_to_the_same_as_the_whole() {
             let writer = begin(&store, index);
             feed(&writer, &model(index, 100), None, 2);
             drop(writer);
-            wait(store.idle());
+            block_on(store.idle());
         }
         // Emptied, or changed in a way that nobody has followed.
         let databases = match draws.below(4) {
@@ -145,7 +135,7 @@ fn a_layer_costs_what_changed() {
 fn a_crash_at_any_moment_leaves_no_mixture() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let mut draws = Draws(3);
+    let mut draws = Dice(3);
     let mut now = model(1, 1000);
     write(&store, 1, &now, 2);
     // Two layers, then a base that takes the place of all.

@@ -61,7 +61,7 @@ mod row;
 mod run_writer;
 #[cfg(feature = "sim")]
 mod simulated;
-#[cfg(not(feature = "sim"))]
+#[cfg_attr(feature = "sim", allow(dead_code))]
 mod snapshot_reader;
 #[cfg(not(feature = "sim"))]
 mod store;
@@ -75,10 +75,7 @@ pub use import::Import;
 pub use meta::{CheckpointMeta, Origin};
 pub use queue::Refused;
 #[cfg(feature = "sim")]
-pub use simulated::{
-    CheckpointDb, Export, Feeder, Import, SnapshotPart, SnapshotReader, Store, Walk, Writer,
-};
-#[cfg(not(feature = "sim"))]
+pub use simulated::{CheckpointDb, Export, Feeder, Import, Store, Walk, Writer};
 pub use snapshot_reader::{SnapshotPart, SnapshotReader};
 #[cfg(not(feature = "sim"))]
 pub use store::Store;

@@ -4,15 +4,17 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Condvar;
 use std::task::{Poll, Waker};
 
 use futures::channel::oneshot;
 
-use super::meta::CheckpointMeta;
 use crate::limits::CHECKPOINT_QUEUE_BYTES;
 use crate::rt::cross_thread;
+use crate::sync::{Mutex, unpoisoned};
 use crate::value::Digest;
+
+use super::meta::CheckpointMeta;
 
 /// Why a chunk was not taken.
 #[derive(Debug)]
@@ -82,14 +84,9 @@ impl Queue {
         self.since
     }
 
-    // Nothing panics while it holds the lock, and the state is whole at each statement's end.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes a chunk when there is room. One that is larger than all the room goes in alone.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), Refused> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failed.is_some() || state.end.is_some() {
             return Err(Refused::Failed(state.failure()));
         }
@@ -106,7 +103,7 @@ impl Queue {
     /// whom it wakes: try again.
     pub async fn room(&self, bytes: usize) {
         let room = poll_fn(|context| {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.failed.is_some() || state.end.is_some() || state.has_room(bytes) {
                 return Poll::Ready(());
             }
@@ -121,7 +118,7 @@ impl Queue {
 
     /// Has the image made durable and compared behind the chunks that are in.
     pub fn seal(&self, seal: Seal) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failed.is_some() || state.end.is_some() {
             // Nobody hears of it who does not wait any more.
             let _ = seal.outcome.send(Err(state.failure()));
@@ -142,11 +139,11 @@ impl Queue {
     }
 
     pub fn is_aborted(&self) -> bool {
-        matches!(self.lock().end, Some(End::Abort))
+        matches!(self.state.lock().end, Some(End::Abort))
     }
 
     fn end(&self, end: End) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match end {
             End::Finish(outcome) if state.failed.is_some() => {
                 let _ = outcome.send(Err(state.failure()));
@@ -164,7 +161,7 @@ impl Queue {
 
     /// Refuses everything from here on. Whoever waits for the outcome gets the error too.
     pub fn fail(&self, error: &io::Error) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state
             .failed
             .get_or_insert((error.kind(), error.to_string()));
@@ -177,7 +174,7 @@ impl Queue {
 
     /// The next thing to do. Blocks.
     pub fn take(&self) -> Work {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         loop {
             if let Some(chunk) = state.chunks.pop_front() {
                 state.bytes -= chunk.len();
@@ -196,16 +193,13 @@ impl Queue {
                 }
                 None => {}
             }
-            state = self
-                .arrived
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.arrived.wait(state));
         }
     }
 
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
-        self.lock().bytes
+        self.state.lock().bytes
     }
 }
 
@@ -238,7 +232,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::checkpoint::tests::wait;
+    use crate::sync::block_on;
 
     #[test]
     fn what_waits_is_bounded() {
@@ -259,7 +253,7 @@ mod tests {
         // Who waits is woken by room.
         let waiting = {
             let queue = queue.clone();
-            std::thread::spawn(move || wait(queue.room(100_000)))
+            std::thread::spawn(move || block_on(queue.room(100_000)))
         };
         assert!(matches!(queue.take(), Work::Chunk(_)));
         waiting.join().unwrap();
@@ -273,14 +267,14 @@ mod tests {
         // Who waits is woken by a failure, and so is who waits for the outcome.
         let waiting = {
             let queue = queue.clone();
-            std::thread::spawn(move || wait(queue.room(1)))
+            std::thread::spawn(move || block_on(queue.room(1)))
         };
         queue.fail(&std::io::Error::other("the disk is full"));
         waiting.join().unwrap();
         let (outcome, done) = futures::channel::oneshot::channel();
         queue.finish(outcome);
         assert_eq!(
-            wait(done).unwrap().unwrap_err().to_string(),
+            block_on(done).unwrap().unwrap_err().to_string(),
             "the disk is full"
         );
         assert_eq!(queue.bytes(), 0);

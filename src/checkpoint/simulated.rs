@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -19,11 +19,13 @@ use futures::stream::{Stream, StreamExt};
 use crate::error::Fatal;
 use crate::rt::sim::{self, storage::Device};
 use crate::slot::{shard_of, slot_of};
+use crate::sync::Mutex;
 use crate::value::Digest;
 use crate::value::chunk::{ChunkReader, Kept, Record, begin_chunk};
 
 use super::meta::{CheckpointMeta, Layer, Origin};
 use super::queue::Refused;
+use super::snapshot_reader::SnapshotReader;
 
 /// The disk of a node's checkpoints, which outlives its processes.
 #[derive(Default)]
@@ -55,7 +57,7 @@ struct Sheet {
 impl Sheet {
     /// Puts the checkpoint in the place of the one before, or on it.
     fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
-        let mut checkpoint_db = locked(&self.checkpoint_db.0);
+        let mut checkpoint_db = self.checkpoint_db.0.lock();
         let below = checkpoint_db.as_ref();
         let mut layer = Layer {
             generation: below.map_or(1, |(meta, _)| meta.generation + 1),
@@ -154,12 +156,8 @@ impl Image {
 impl Drop for Sheet {
     fn drop(&mut self) {
         self.busy.is.store(false, Ordering::Release);
-        locked(&self.busy.waiting).drain(..).for_each(Waker::wake);
+        self.busy.waiting.lock().drain(..).for_each(Waker::wake);
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn disk(us_max: u64) {
@@ -234,7 +232,7 @@ impl Store {
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
     {
-        let Some((meta, chunks)) = locked(&self.checkpoint_db.0).clone() else {
+        let Some((meta, chunks)) = self.checkpoint_db.0.lock().clone() else {
             return Ok(None);
         };
         for shard in 0..shards {
@@ -277,7 +275,7 @@ impl Store {
             if !self.busy.is.load(Ordering::Acquire) {
                 return Poll::Ready(());
             }
-            locked(&self.busy.waiting).push(context.waker().clone());
+            self.busy.waiting.lock().push(context.waker().clone());
             Poll::Pending
         })
         .await;
@@ -285,13 +283,13 @@ impl Store {
 
     /// The newest complete checkpoint.
     pub fn newest(&self) -> Option<CheckpointMeta> {
-        let checkpoint_db = locked(&self.checkpoint_db.0);
+        let checkpoint_db = self.checkpoint_db.0.lock();
         checkpoint_db.as_ref().map(|(meta, _)| meta.clone())
     }
 
     /// The newest checkpoint with its content.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
-        let (meta, chunks) = locked(&self.checkpoint_db.0).clone()?;
+        let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
         let digest = digest_of(&chunks).ok()?;
         let mut pieces = vec![Bytes::copy_from_slice(&digest.to_bytes())];
         pieces.extend(chunks);
@@ -309,17 +307,11 @@ impl Store {
     /// # Errors
     /// When there is no checkpoint, or it is damaged.
     pub fn supply(&self, shards: usize) -> io::Result<SnapshotReader> {
-        let checkpoint_db = locked(&self.checkpoint_db.0).clone();
+        let checkpoint_db = self.checkpoint_db.0.lock().clone();
         let none = || io::Error::other("there is no checkpoint to read");
         let (_, chunks) = checkpoint_db.ok_or_else(none)?;
-        let part = |shard| part_of(&chunks, shard, shards).map(Some);
-        let state = SupplyState {
-            parts: (0..shards).map(part).collect::<io::Result<_>>()?,
-            through: vec![false; shards],
-            failed: None,
-            waiting: Vec::new(),
-        };
-        Ok(SnapshotReader(Mutex::new(state)))
+        let parts = (0..shards).map(|shard| part_of(&chunks, shard, shards));
+        Ok(SnapshotReader::of(parts.collect::<io::Result<_>>()?))
     }
 }
 
@@ -332,7 +324,7 @@ pub struct Walk {
 impl Store {
     /// The newest checkpoint's content.
     pub fn walk(&self) -> Option<Walk> {
-        let (meta, chunks) = locked(&self.checkpoint_db.0).clone()?;
+        let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
         Some(Walk {
             index: meta.origin.index,
             chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
@@ -383,9 +375,9 @@ impl Import {
         while let Some(piece) = pieces.next().await {
             disk(300).await;
             Device::Checkpoints.writable().await?;
-            locked(&self.writer.0.chunks).push(piece?);
+            self.writer.0.chunks.lock().push(piece?);
         }
-        let digest = digest_of(&locked(&self.writer.0.chunks))?;
+        let digest = digest_of(&self.writer.0.chunks.lock())?;
         if digest.to_bytes()[..] != announced[..] {
             return Err(early());
         }
@@ -420,7 +412,7 @@ impl Writer {
             false => Device::Checkpoints.writable().await?,
         }
         self.0.ended.store(true, Ordering::Relaxed);
-        let chunks = std::mem::take(&mut *locked(&self.0.chunks));
+        let chunks = std::mem::take(&mut *self.0.chunks.lock());
         let meta = self.0.publish(&chunks)?;
         // The crash that comes now finds it complete.
         disk(500).await;
@@ -441,7 +433,7 @@ impl Feeder {
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), Refused> {
         match self.0.upgrade() {
             Some(sheet) if !sheet.ended.load(Ordering::Relaxed) => {
-                locked(&sheet.chunks).push(chunk.into());
+                sheet.chunks.lock().push(chunk.into());
                 Ok(())
             }
             _ => Err(Refused::Failed(io::Error::other(
@@ -459,89 +451,5 @@ impl Feeder {
             Err(Refused::Failed(error)) => Err(error),
             _ => Ok(()),
         }
-    }
-}
-
-/// An image for the shards of a running node.
-pub struct SnapshotReader(Mutex<SupplyState>);
-
-struct SupplyState {
-    parts: Vec<Option<Vec<u8>>>,
-    through: Vec<bool>,
-    failed: Option<String>,
-    waiting: Vec<Waker>,
-}
-
-/// What a shard gets.
-#[derive(Debug)]
-pub enum SnapshotPart {
-    Chunk(Vec<u8>),
-    NotYet,
-    Whole,
-    Failed(String),
-}
-
-impl SupplyState {
-    fn is_whole(&self) -> bool {
-        self.failed.is_none() && self.through.iter().all(|through| *through)
-    }
-
-    fn wake_all(&mut self) {
-        self.waiting.drain(..).for_each(Waker::wake);
-    }
-}
-
-impl SnapshotReader {
-    pub fn take(&self, shard: usize) -> SnapshotPart {
-        let mut state = locked(&self.0);
-        if let Some(why) = &state.failed {
-            return SnapshotPart::Failed(why.clone());
-        }
-        if let Some(part) = state.parts[shard].take() {
-            return SnapshotPart::Chunk(part);
-        }
-        if !std::mem::replace(&mut state.through[shard], true) && state.is_whole() {
-            state.wake_all();
-        }
-        match state.is_whole() {
-            true => SnapshotPart::Whole,
-            false => SnapshotPart::NotYet,
-        }
-    }
-
-    pub fn fail(&self, why: String) {
-        let mut state = locked(&self.0);
-        state.failed.get_or_insert(why);
-        state.wake_all();
-    }
-
-    async fn wait<T>(&self, news: impl Fn(&SupplyState) -> Option<T>) -> T {
-        poll_fn(|context| {
-            let mut state = locked(&self.0);
-            if let Some(news) = news(&state) {
-                return Poll::Ready(news);
-            }
-            state.waiting.push(context.waker().clone());
-            Poll::Pending
-        })
-        .await
-    }
-
-    pub async fn ready(&self, shard: usize) {
-        self.wait(|state| {
-            let news = state.parts[shard].is_some() || !state.through[shard];
-            (news || state.is_whole() || state.failed.is_some()).then_some(())
-        })
-        .await;
-    }
-
-    /// # Errors
-    /// When a shard could not take its part in.
-    pub async fn whole(&self) -> io::Result<()> {
-        self.wait(|state| match &state.failed {
-            Some(why) => Some(Err(io::Error::other(why.clone()))),
-            None => state.is_whole().then_some(Ok(())),
-        })
-        .await
     }
 }

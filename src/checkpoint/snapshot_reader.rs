@@ -8,15 +8,13 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::task::{Poll, Waker};
 
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_SUPPLY_CHUNKS;
 use crate::rt::cross_thread;
-
-use super::load::read;
-use super::store::Store;
+use crate::sync::{Mutex, unpoisoned};
 
 /// An image shared by all shards. Dropping it stops the reading.
 pub struct SnapshotReader {
@@ -60,7 +58,8 @@ struct Lane {
     through: bool,
 }
 
-impl Store {
+#[cfg(not(feature = "sim"))]
+impl super::Store {
     /// Reads the newest checkpoint for the shards of a node, each its part. Does not block.
     ///
     /// # Errors
@@ -71,15 +70,15 @@ impl Store {
             .pinned()
             .ok_or_else(|| io::Error::other("there is no checkpoint to read"))?;
         let shared = Arc::<Shared>::default();
-        shared.lock().lanes.resize_with(shards, Lane::default);
+        shared.state.lock().lanes.resize_with(shards, Lane::default);
         let (checkpoint_db, to) = (self.checkpoint_db().clone(), shared.clone());
         let read = move || {
             let sink = |shard| {
                 let to = &to;
                 move |chunk| to.put(shard, chunk)
             };
-            let result = read(&checkpoint_db, &meta, &images, shards, sink, |_, _| {});
-            let mut state = to.lock();
+            let result = super::load::read(&checkpoint_db, &meta, &images, shards, sink, |_, _| {});
+            let mut state = to.state.lock();
             match result {
                 Ok(()) => state.read = true,
                 Err(error) => state.fail(error.to_string()),
@@ -94,9 +93,22 @@ impl Store {
 }
 
 impl SnapshotReader {
+    /// An image that is in memory already, as one chunk for each shard.
+    #[cfg(feature = "sim")]
+    pub(super) fn of(parts: Vec<Vec<u8>>) -> SnapshotReader {
+        let shared = Arc::<Shared>::default();
+        let lanes = parts.into_iter().map(|part| Lane {
+            chunks: [part].into(),
+            through: false,
+        });
+        shared.state.lock().lanes = lanes.collect();
+        shared.state.lock().read = true;
+        SnapshotReader { shared }
+    }
+
     /// What is there for `shard`. To come back means that it has taken in all it was given.
     pub fn take(&self, shard: usize) -> SnapshotPart {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if let Some(why) = &state.failed {
             return SnapshotPart::Failed(why.clone());
         }
@@ -119,7 +131,7 @@ impl SnapshotReader {
 
     /// A shard cannot take in what it was given: nobody may show any of it.
     pub fn fail(&self, why: String) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         state.fail(why);
         state.wake_all();
         self.shared.taken.notify_all();
@@ -151,25 +163,18 @@ impl SnapshotReader {
 
 impl Drop for SnapshotReader {
     fn drop(&mut self) {
-        self.shared.lock().dropped = true;
+        self.shared.state.lock().dropped = true;
         self.shared.taken.notify_all();
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Hands a chunk over, waiting for room.
     fn put(&self, shard: usize, chunk: Vec<u8>) -> Result<(), Fatal> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let over = |state: &State| state.dropped || state.failed.is_some();
         while state.lanes[shard].chunks.len() >= CHECKPOINT_SUPPLY_CHUNKS && !over(&state) {
-            state = self
-                .taken
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.taken.wait(state));
         }
         if over(&state) {
             return Err(Fatal::Setup(
@@ -183,7 +188,7 @@ impl Shared {
 
     async fn wait<T>(&self, news: impl Fn(&State) -> Option<T>) -> T {
         let found = poll_fn(|context| {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if let Some(news) = news(&state) {
                 return Poll::Ready(news);
             }

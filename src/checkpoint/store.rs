@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::rt::cross_thread;
+use crate::sync::Mutex;
 use crate::value::Digest;
 
 use super::database::CheckpointDb;
@@ -46,13 +47,9 @@ struct Busy {
 }
 
 impl Busy {
-    fn waiting(&self) -> MutexGuard<'_, Vec<Waker>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn end(&self) {
         self.is.store(false, Ordering::Release);
-        self.waiting().drain(..).for_each(Waker::wake);
+        self.waiting.lock().drain(..).for_each(Waker::wake);
     }
 }
 
@@ -112,7 +109,7 @@ impl Store {
         if let Some(jobs) = &self.jobs
             && jobs.try_send(job).is_ok()
         {
-            let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.current.lock();
             *current = Arc::downgrade(&queue);
             return Ok(Writer::new(queue));
         }
@@ -123,7 +120,7 @@ impl Store {
     /// caller does. Cancel-safe.
     pub async fn idle(&self) {
         let idle = poll_fn(|context| {
-            let mut waiting = self.busy.waiting();
+            let mut waiting = self.busy.waiting.lock();
             // Looked at under the lock: the end wakes whoever is in the list by then.
             if !self.busy.is.load(Ordering::Acquire) {
                 return Poll::Ready(());
@@ -151,7 +148,7 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         self.jobs = None;
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         if let Some(queue) = current.upgrade() {
             queue.abort();
         }

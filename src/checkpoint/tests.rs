@@ -1,11 +1,8 @@
 //! The store against a model: rows by database and key.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake, Waker};
+use std::sync::Mutex;
 use std::time::SystemTime;
 
 use fjall::{Database, KeyspaceCreateOptions, PersistMode};
@@ -13,6 +10,7 @@ use futures::StreamExt;
 
 use crate::error::Fatal;
 use crate::slot::{shard_of, slot_of, slots_of};
+use crate::sync::block_on;
 use crate::value::chunk::{
     ChunkReader, Kept, Record, begin_chunk, put_database, put_entry, put_kept, put_removed,
     put_tombstones,
@@ -22,25 +20,6 @@ use crate::value::{Text, Value};
 use super::*;
 
 pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
-
-/// Runs a future on this thread, which sleeps while it waits.
-pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
-    struct Unpark(std::thread::Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-    let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut context) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => std::thread::park(),
-        }
-    }
-}
 
 pub(super) fn origin(index: u64) -> Origin {
     Origin {
@@ -129,11 +108,11 @@ pub(super) fn feed(writer: &Writer, model: &Model, below: Option<Below<'_>>, sha
                         Value::read_image(&mut crate::value::ImageReader::new(image)).unwrap();
                     put_entry(&mut chunk, *db, key, *expires_at_ms, *version, value.view());
                     if chunk.len() > 3000 {
-                        wait(feeder.put(std::mem::take(&mut chunk))).unwrap();
+                        block_on(feeder.put(std::mem::take(&mut chunk))).unwrap();
                     }
                 }
                 if !chunk.is_empty() {
-                    wait(feeder.put(chunk)).unwrap();
+                    block_on(feeder.put(chunk)).unwrap();
                 }
             });
         }
@@ -173,7 +152,7 @@ pub(super) fn begin(store: &Store, index: u64) -> Writer {
 pub(super) fn write(store: &Store, index: u64, model: &Model, shards: usize) -> CheckpointMeta {
     let writer = begin(store, index);
     feed(&writer, model, None, shards);
-    wait(writer.finish()).unwrap()
+    block_on(writer.finish()).unwrap()
 }
 
 /// Loads for `shards` shards and checks that each key comes once, to its shard.
@@ -311,7 +290,7 @@ fn a_checkpoint_that_is_not_finished_leaves_the_one_before() {
     feed(&writer, &second, None, 2);
     let feeder = writer.feeder();
     drop(writer);
-    assert!(wait(feeder.put(vec![1])).is_err());
+    assert!(block_on(feeder.put(vec![1])).is_err());
     assert_eq!(store.newest().unwrap().origin.index, 5);
     assert!(load(&store, 2).unwrap().unwrap().1 == first);
 
@@ -319,7 +298,7 @@ fn a_checkpoint_that_is_not_finished_leaves_the_one_before() {
     let writer = begin(&store, 8);
     feed(&writer, &second, None, 2);
     drop(store);
-    assert!(wait(writer.finish()).is_err());
+    assert!(block_on(writer.finish()).is_err());
     let store = Store::open(dir.path()).unwrap();
     assert!(load(&store, 3).unwrap().unwrap().1 == first);
     drop(store);
@@ -336,7 +315,7 @@ pub(super) fn crash_at_any_moment(
     let copies = tempfile::tempdir().unwrap();
     let before = store.newest().unwrap().origin.index;
     let mut crashes = Vec::new();
-    let finishing = std::thread::spawn(move || wait(writer.finish()).unwrap());
+    let finishing = std::thread::spawn(move || block_on(writer.finish()).unwrap());
     for number in 0.. {
         let over = finishing.is_finished();
         crashes.extend(copy_at_once(dir, &copies.path().join(number.to_string())));
@@ -495,7 +474,7 @@ fn a_disk_that_fails_costs_one_checkpoint() {
     std::fs::rename(&folder, &aside).unwrap();
     std::fs::write(&folder, b"in the way").unwrap();
     let writer = begin(&store, 6);
-    assert!(wait(writer.finish()).is_err());
+    assert!(block_on(writer.finish()).is_err());
     assert_eq!(store.newest().unwrap().origin.index, 5);
     std::fs::remove_file(&folder).unwrap();
     std::fs::rename(&aside, &folder).unwrap();
@@ -513,14 +492,14 @@ fn a_chunk_that_is_none_or_is_missing_fails_the_checkpoint() {
         .feeder()
         .try_put(vec![crate::value::chunk::CHUNK_VERSION, 99])
         .unwrap();
-    let error = wait(writer.finish()).unwrap_err();
+    let error = block_on(writer.finish()).unwrap_err();
     assert!(error.to_string().contains("unknown record type"), "{error}");
     let writer = begin(&store, 7);
     let mut chunk = Vec::new();
     begin_chunk(&mut chunk);
     put_database(&mut chunk, 0, 3, 0);
     writer.feeder().try_put(chunk).unwrap();
-    let error = wait(writer.finish()).unwrap_err();
+    let error = block_on(writer.finish()).unwrap_err();
     assert!(
         error.to_string().contains("captured 0 entries, expected 3"),
         "{error}"
@@ -540,17 +519,17 @@ fn an_export_is_one_checkpoint_and_makes_one_elsewhere() {
     let (_, mut late) = store.export().unwrap();
     let (_, unread) = store.export().unwrap();
     let (_, mut cut) = store.export().unwrap();
-    assert!(wait(cut.next()).unwrap().is_ok());
+    assert!(block_on(cut.next()).unwrap().is_ok());
     drop((unread, cut));
     let follower = Store::open(elsewhere.path()).unwrap();
     let mut import = follower.import(meta.origin.clone()).unwrap();
-    wait(import.take(&wait(export.next()).unwrap().unwrap())).unwrap();
+    block_on(import.take(&block_on(export.next()).unwrap().unwrap())).unwrap();
     // It goes on while it is superseded.
     for index in 6..9 {
         write(&store, index, &second, 2);
     }
-    wait(import.take_all(export)).unwrap();
-    let copied = wait(import.finish()).unwrap();
+    block_on(import.take_all(export)).unwrap();
+    let copied = block_on(import.finish()).unwrap();
     assert_eq!(
         (copied.entries, &copied.origin),
         (meta.entries, &meta.origin)
@@ -558,7 +537,7 @@ fn an_export_is_one_checkpoint_and_makes_one_elsewhere() {
     assert!(copied.received && !meta.received);
     assert!(load(&follower, 2).unwrap().unwrap().1 == first);
     let mut bytes = 0;
-    while let Some(piece) = wait(late.next()) {
+    while let Some(piece) = block_on(late.next()) {
         bytes += piece.unwrap().len() as u64;
     }
     assert!(bytes > meta.bytes() / 2);

@@ -5,9 +5,10 @@ use std::sync::Mutex;
 use crate::keyspace::{Keyspace, Slice};
 use crate::limits::{CAPTURE_SLICE_BYTES, CHECKPOINT_RUN_BYTES_MIN};
 use crate::slot::{shard_of, slot_of};
+use crate::sync::block_on;
 use crate::value::Digest;
 
-use super::tests::{begin, wait};
+use super::tests::begin;
 use super::*;
 
 const SHARDS: usize = 3;
@@ -47,7 +48,7 @@ fn capture(keyspace: &mut Keyspace, feeder: &Feeder) {
     loop {
         let mut chunk = Vec::new();
         let slice = keyspace.capture_slice(CAPTURE_SLICE_BYTES, &mut chunk);
-        wait(feeder.put(chunk)).unwrap();
+        block_on(feeder.put(chunk)).unwrap();
         if slice == Slice::Last {
             break;
         }
@@ -86,7 +87,7 @@ fn shards_come_back_as_they_were_on_any_number_of_cores() {
             scope.spawn(move || capture(keyspace, &feeder));
         }
     });
-    let meta = wait(writer.finish()).unwrap();
+    let meta = block_on(writer.finish()).unwrap();
     assert_eq!(meta.entries, digest.entries());
     assert!(
         meta.bytes() > CHECKPOINT_RUN_BYTES_MIN as u64,

@@ -6,12 +6,13 @@
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use crate::acl::IDS_MAX;
 use crate::catalog::version;
 use crate::lua::Server;
 use crate::resp::{Args, Error, Protocol, Reply};
+use crate::sync::Mutex;
 use crate::value::{Custom, CustomType};
 
 use super::context::{Context, Rng};
@@ -75,7 +76,7 @@ static REGISTERED: Mutex<Option<Vec<(Spec, Function)>>> = Mutex::new(Some(Vec::n
 
 /// By name.
 static ALL: LazyLock<Vec<Registered>> = LazyLock::new(|| {
-    let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut registered = REGISTERED.lock();
     let mut all = registered.take().unwrap_or_default();
     all.sort_by_key(|(spec, _)| spec.name);
     let numbered = (FIRST..).zip(all);
@@ -96,7 +97,7 @@ pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
 /// # Errors
 /// When the table is in use already, is full, or has the name.
 pub fn register(spec: Spec, function: Function) -> Result<(), String> {
-    let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut registered = REGISTERED.lock();
     let Some(all) = &mut *registered else {
         let text = "is registered too late: register it before the process starts its first node";
         return Err(format!("the command '{}' {text}", spec.name));

@@ -6,7 +6,9 @@
 //! as if it did not exist. The log holds ids, which no name touches.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, MutexGuard};
+
+use crate::sync::Mutex;
 
 use super::missing::missing;
 use super::spec::Spec;
@@ -28,7 +30,7 @@ fn born() -> Names {
 /// The present names.
 pub(super) fn names() -> MutexGuard<'static, Names> {
     // A panic while it was locked left it whole.
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+    NAMES.lock()
 }
 
 /// Gives the command `old` the name `new`, or none where that is empty; both in any case. For this

@@ -18,10 +18,11 @@ mod program;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use crate::address::NodeAddress;
+use crate::sync::Mutex;
 
 /// How often is looked while a node has no cluster, and from then on.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ static BROUGHT: Mutex<Vec<(u64, Box<dyn Discover>)>> = Mutex::new(Vec::new());
 
 fn brought() -> MutexGuard<'static, Vec<(u64, Box<dyn Discover>)>> {
     // Each change leaves the list whole.
-    BROUGHT.lock().unwrap_or_else(PoisonError::into_inner)
+    BROUGHT.lock()
 }
 
 /// Keeps a source until a node asks for it by the word that this answers, which the setting `discover` takes.
@@ -128,17 +129,13 @@ impl Finder {
         Ok(Finder(found))
     }
 
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn addresses(&self) -> Vec<NodeAddress> {
-        self.found().addresses.iter().cloned().collect()
+        self.0.lock().addresses.iter().cloned().collect()
     }
 
     /// The node has its cluster: it is enough to look now and then.
     pub fn calm(&self) {
-        self.found().is_calm = true;
+        self.0.lock().is_calm = true;
     }
 }
 
@@ -168,7 +165,7 @@ fn look(
         let Some(found) = shared.upgrade() else {
             return;
         };
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = found.lock();
         found.addresses = known.iter().flatten().cloned().collect();
         let pause = if found.is_calm {
             LOOK_SELDOM

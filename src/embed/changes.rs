@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
 use crate::changes::{ChangeSet, Consumer, Gone};
-use crate::inprocess::wait;
+use crate::sync::block_on;
 
 /// What happens to keys, in the order of the log: from [`Node::changes`](super::Node::changes). An iterator for
 /// threads, and [`Changes::next_set`] for tasks. It ends with the node.
@@ -97,7 +97,7 @@ impl Iterator for Changes {
 
     /// Not for threads that run an executor.
     fn next(&mut self) -> Option<Result<ChangeSet, Gone>> {
-        wait::wait(self.next_set())
+        block_on(self.next_set())
     }
 }
 

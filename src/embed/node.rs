@@ -13,10 +13,11 @@ use crate::assembly::{self, Ending, Handle, Parts, Running};
 use crate::command::Spec;
 use crate::config::Consistency;
 use crate::error::Fatal;
-use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request, wait};
+use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
 use crate::node::ClusterView;
 use crate::server::ConnectionEvents;
 use crate::slot::{shard_of, slot_of};
+use crate::sync::block_on;
 
 use super::builder::Builder;
 use super::changes::Changes;
@@ -226,7 +227,7 @@ impl Ready {
     /// # Errors
     /// See [`Ready`].
     pub fn wait(self) -> Result<(), Error> {
-        wait::wait(self)
+        block_on(self)
     }
 }
 

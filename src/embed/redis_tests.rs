@@ -10,7 +10,7 @@ use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, draw, pick, w
 use crate::command::golden::redis::{Connection, Redis};
 use crate::config::Durability;
 use crate::inprocess::parse;
-use crate::inprocess::wait::wait;
+use crate::sync::block_on;
 
 use super::{Error, Node, Reply, Session};
 
@@ -35,11 +35,13 @@ impl Pair {
     /// Sends all commands before it reads a reply: each with ours and theirs.
     fn run(&mut self, commands: &[Words]) -> Vec<(Reply, Reply)> {
         let calls = commands.iter().map(|words| self.session.execute(words));
-        let ours = wait(join_all(calls)).into_iter().map(|reply| match reply {
-            Ok(reply) => reply,
-            Err(Error::Command(text)) => Reply::Error(text),
-            Err(error) => panic!("{error}"),
-        });
+        let ours = block_on(join_all(calls))
+            .into_iter()
+            .map(|reply| match reply {
+                Ok(reply) => reply,
+                Err(Error::Command(text)) => Reply::Error(text),
+                Err(error) => panic!("{error}"),
+            });
         let ours: Vec<Reply> = ours.collect();
         for words in commands {
             with_args(words, |args| self.connection.send(args));

@@ -4,9 +4,9 @@
 use futures::future::FutureExt;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult, Value};
 
-use crate::inprocess::wait::wait;
 use crate::inprocess::{Error, Reply, parse};
 use crate::resp::reply_bytes;
+use crate::sync::block_on;
 
 use super::session::Session;
 
@@ -53,7 +53,7 @@ impl Session {
 /// Not for threads that run an executor: see [`redis::aio::ConnectionLike`] for those.
 impl redis::ConnectionLike for Session {
     fn req_packed_command(&mut self, command: &[u8]) -> RedisResult<Value> {
-        first(wait(self.exchange(command, 0)))
+        first(block_on(self.exchange(command, 0)))
     }
 
     fn req_packed_commands(
@@ -62,7 +62,7 @@ impl redis::ConnectionLike for Session {
         offset: usize,
         _count: usize,
     ) -> RedisResult<Vec<Value>> {
-        wait(self.exchange(commands, offset))
+        block_on(self.exchange(commands, offset))
     }
 
     fn get_db(&self) -> i64 {
@@ -239,7 +239,7 @@ mod tests {
         use redis::AsyncCommands;
 
         let (_folder, node) = node();
-        wait(async {
+        block_on(async {
             let mut connection = node.session();
             let _: () = connection.set("a", "b").await.unwrap();
             let () = redis::cmd("SELECT")

@@ -12,10 +12,10 @@ use futures::future::join_all;
 
 use crate::address::NodeAddress;
 use crate::config::{Consistency, Durability};
-use crate::inprocess::wait::wait;
 use crate::inprocess::{CallQueue, Origin, Request, Stage};
 use crate::raft::Role;
 use crate::rt::free_port::free_port;
+use crate::sync::block_on;
 
 use super::*;
 
@@ -146,7 +146,7 @@ fn a_session_has_an_order_and_a_state() {
             2 => session.execute(["MGET", "k", "other", "third"]),
             _ => session.execute(["ECHO", &number.to_string()]),
         });
-        let replies = wait(join_all(calls));
+        let replies = block_on(join_all(calls));
         for (number, reply) in replies.into_iter().enumerate() {
             let last = |back: usize| Reply::Bytes((number - back).to_string().into());
             let expected = match number % 4 {
@@ -282,10 +282,10 @@ fn thousands_of_calls_from_several_threads() {
             std::thread::spawn(move || {
                 let key = |number: usize| format!("{thread}:{}", number % 100);
                 let calls = (0..CALLS).map(|number| node.execute(["INCR", &key(number)]));
-                let done = wait(join_all(calls));
+                let done = block_on(join_all(calls));
                 assert!(done.iter().all(Result::is_ok));
                 let calls = (0..100).map(|number| node.execute(["GET", &key(number)]));
-                for reply in wait(join_all(calls)) {
+                for reply in block_on(join_all(calls)) {
                     assert_eq!(reply.unwrap().as_int(), Some(CALLS as i64 / 100));
                 }
             })
@@ -313,7 +313,7 @@ fn a_stop_resolves_every_future() {
                 loop {
                     let calls = (0..200).map(|_| node.execute(["INCR", "n"]));
                     let mut stopped = false;
-                    for reply in wait(join_all(calls)) {
+                    for reply in block_on(join_all(calls)) {
                         match reply {
                             Ok(_) => _ = acknowledged.fetch_add(1, Ordering::Relaxed),
                             Err(Error::Stopped(_)) => stopped = true,
@@ -348,7 +348,7 @@ fn one_of_three_has_no_quorum() {
     let cluster = Cluster::of(3);
     let node = cluster.builder(0).start().unwrap();
     assert!(!node.is_leader());
-    let (write, read, stale) = wait(async {
+    let (write, read, stale) = block_on(async {
         futures::join!(
             node.execute(["SET", "a", "1"]),
             node.execute(["GET", "a"]),
@@ -365,7 +365,7 @@ fn one_of_three_has_no_quorum() {
     let mut context = Context::from_waker(Waker::noop());
     assert!(ready.as_mut().poll(&mut context).is_pending());
     assert_eq!(node.stop().wait(), Ok(()));
-    assert!(matches!(wait(ready), Err(Error::Stopped(_))));
+    assert!(matches!(block_on(ready), Err(Error::Stopped(_))));
 }
 
 #[test]

@@ -9,9 +9,9 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::assembly::Ending;
-use crate::inprocess::wait;
 use crate::node::{ClusterView, MemberView};
 use crate::server::{ConnectionEvent, ConnectionEvents};
+use crate::sync::block_on;
 
 use super::node::Node;
 
@@ -184,7 +184,7 @@ impl Iterator for Watch {
 
     /// Not for threads that run an executor.
     fn next(&mut self) -> Option<Event> {
-        wait::wait(self.next_event())
+        block_on(self.next_event())
     }
 }
 

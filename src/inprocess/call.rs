@@ -2,17 +2,16 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::config::{Consistency, Durability};
+use crate::sync::{Mutex, block_on};
 
-use super::Reply;
 use super::call_queue::CallQueue;
 use super::error::Error;
-use super::parse;
 use super::request::Request;
-use super::wait;
+use super::{Reply, parse};
 
 /// A command on its way: what [`Node::execute`](crate::embed::Node::execute) and
 /// [`Session::execute`](crate::embed::Session::execute) give. A future of any executor, or
@@ -111,7 +110,7 @@ impl Call {
     /// # Errors
     /// See [`Call`].
     pub fn wait(self) -> Result<Reply, Error> {
-        wait::wait(self)
+        block_on(self)
     }
 
     fn send(
@@ -213,15 +212,10 @@ impl Pending {
         Pending(Mutex::new(State::Waiting(request, waker)))
     }
 
-    /// Each change is one assignment: a poisoned lock holds a whole state.
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Its core takes it, unless its future was dropped.
     pub fn take(call: Arc<Pending>) -> Option<Taken> {
         let request = {
-            let mut state = call.state();
+            let mut state = call.0.lock();
             match std::mem::replace(&mut *state, State::Gone) {
                 State::Waiting(request, waker) => {
                     *state = State::Taken(waker);
@@ -238,7 +232,7 @@ impl Pending {
 
     /// Resolves its future. The first answer counts.
     pub fn answer(&self, answer: Result<Vec<u8>, Error>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let State::Waiting(_, waker) | State::Taken(waker) = &mut *state {
             let waker = std::mem::replace(waker, Waker::noop().clone());
             let before = std::mem::replace(&mut *state, State::Answered(answer));
@@ -251,7 +245,7 @@ impl Pending {
 
     /// The answer, if it has come; else `waker` is woken when it comes.
     fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         match &mut *state {
             State::Waiting(_, known) | State::Taken(known) => {
                 known.clone_from(waker);
@@ -266,12 +260,12 @@ impl Pending {
 
     /// Nobody waits for it any more. Answers whether it was still in line.
     fn abandon(&self) -> bool {
-        let before = std::mem::replace(&mut *self.state(), State::Gone);
+        let before = std::mem::replace(&mut *self.0.lock(), State::Gone);
         matches!(before, State::Waiting(..))
     }
 
     /// Whether nobody waits for it.
     pub fn is_gone(&self) -> bool {
-        matches!(*self.state(), State::Gone)
+        matches!(*self.0.lock(), State::Gone)
     }
 }

@@ -3,9 +3,10 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crate::rt::Doorbell;
+use crate::sync::Mutex;
 
 use super::call::{Pending, Taken};
 use super::error::Error;
@@ -64,12 +65,6 @@ impl CallQueue {
         let _ = self.doorbell.set(doorbell);
     }
 
-    /// A poisoned lock means that a thread died between two moves on queues, each of which leaves
-    /// them whole.
-    fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake_core(&self) {
         self.has_work.store(true, Ordering::Release);
         if let Some(doorbell) = self.doorbell.get() {
@@ -79,7 +74,7 @@ impl CallQueue {
 
     /// Opens a session. Answers its number.
     pub fn begin_session(&self) -> u64 {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         let number = queues.session_next;
         queues.session_next += 1;
         queues.sessions.insert(number, SessionFifo::default());
@@ -88,7 +83,7 @@ impl CallQueue {
 
     /// Nobody has the session any more.
     pub fn end_session(&self, number: u64) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         if let Some(session) = queues.sessions.get_mut(&number) {
             session.ended = true;
             queues.make_ready(number);
@@ -113,7 +108,7 @@ impl CallQueue {
     where
         C: IntoIterator<Item = Arc<Pending>>,
     {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         if queues.closed {
             return Some(calls);
         }
@@ -132,7 +127,7 @@ impl CallQueue {
 
     /// A call's future was dropped before the call was taken.
     pub fn forget(&self, session: Option<u64>) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         let fifo = match session {
             None => Some(&mut queues.calls),
             Some(number) => queues.sessions.get_mut(&number).map(|one| &mut one.fifo),
@@ -151,7 +146,7 @@ impl CallQueue {
     /// Gives the core what it has room for. Answers whether something is left.
     pub fn take(&self, taker: &mut impl Taker) -> bool {
         self.has_work.store(false, Ordering::Release);
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         let capacity = taker.capacity(None);
         queues.calls.take(None, capacity, taker);
         for _ in 0..queues.ready.len() {
@@ -177,7 +172,7 @@ impl CallQueue {
 
     /// Takes no more calls, and tells those in line so.
     pub fn close(&self) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         queues.closed = true;
         let mut refused = std::mem::take(&mut queues.calls.calls);
         for session in queues.sessions.values_mut() {
@@ -192,7 +187,7 @@ impl CallQueue {
 
     #[cfg(test)]
     pub fn queued(&self) -> usize {
-        let queues = self.queues();
+        let queues = self.queues.lock();
         let of_sessions = queues.sessions.values().map(|one| one.fifo.calls.len());
         queues.calls.calls.len() + of_sessions.sum::<usize>()
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use crate::config::{Consistency, Durability};
+use crate::sync::block_on;
 
 use super::Reply;
 use super::call::{Call, Pending, Stage};
 use super::error::Error;
-use super::wait;
 
 /// Calls that are sent together, from [`Node::execute_all`](crate::embed::Node::execute_all) and
 /// [`Session::execute_all`](crate::embed::Session::execute_all): for many small ones, that costs a part of what each by
@@ -55,7 +55,7 @@ impl Calls {
 
     /// Sends them and waits for all answers on this thread. Not for threads that run an executor.
     pub fn wait(self) -> Vec<Result<Reply, Error>> {
-        wait::wait(self)
+        block_on(self)
     }
 
     /// Puts them in line, those of one core in one piece.

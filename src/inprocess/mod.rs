@@ -26,7 +26,6 @@ mod call_slots;
 mod calls;
 mod error;
 mod request;
-pub mod wait;
 
 pub use call::Call;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::rt::dice::Dice;
 use crate::value::chunk::{ChunkReader, Record};
 use crate::value::{Digest, Text, Value};
 
@@ -90,18 +91,6 @@ impl Image {
             }
         }
         self.removed.clear();
-    }
-}
-
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        (self.0 >> 33) % bound
     }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use crate::database;
 use crate::error::Fatal;
 use crate::limits;
 use crate::rt;
+use crate::sync::Mutex;
 
 use super::directory;
 use super::reserve::Reserve;
@@ -102,7 +103,7 @@ impl Meta {
 
     /// The value last written durably under `key`.
     pub fn get(&self, key: &str) -> Option<Vec<u8>> {
-        lock(&self.rows).get(key).cloned()
+        self.rows.lock().get(key).cloned()
     }
 
     /// Writes and syncs; puts take effect in the order they are called, even where the future is
@@ -146,11 +147,6 @@ impl Drop for Meta {
 
 fn gone() -> io::Error {
     io::Error::other("the meta store thread has exited")
-}
-
-/// The map holds no half-made change that a panic could leave behind.
-fn lock(rows: &Mutex<Rows>) -> MutexGuard<'_, Rows> {
-    rows.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// How many writes were taken, here and beside the store.
@@ -226,7 +222,7 @@ fn work(
             let result = match &poison {
                 Some(text) => Err(io::Error::other(text.clone())),
                 None => {
-                    lock(rows).insert(request.key, request.value);
+                    rows.lock().insert(request.key, request.value);
                     Ok(())
                 }
             };

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, MutexGuard};
 
 use crate::limits::FEED_BYTES_MAX;
+use crate::sync::{Mutex, unpoisoned};
 
 /// The client's end.
 pub struct Pipe(Arc<Shared>);
@@ -31,20 +32,14 @@ struct State {
 }
 
 impl Shared {
-    /// Each change leaves the state whole: a poisoned lock does no harm.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wait<'s>(&'s self, state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
-        let waited = self.changed.wait(state);
-        waited.unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.changed.wait(state))
     }
 }
 
 impl std::fmt::Debug for Pipe {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Feed({} bytes)", self.0.lock().bytes)
+        write!(f, "Feed({} bytes)", self.0.state.lock().bytes)
     }
 }
 
@@ -56,7 +51,7 @@ impl Pipe {
 
     /// Takes what there is, with `out` as the next piece. Answers whether nothing more comes.
     pub fn take(&self, out: &mut Vec<u8>) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         if let Some(piece) = state.pieces.pop_front() {
             state.bytes -= piece.len();
             match out.is_empty() {
@@ -70,7 +65,7 @@ impl Pipe {
 
     /// The next piece, once it is there. `None`: nothing more comes.
     fn wait(&self) -> Option<Vec<u8>> {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         while state.pieces.is_empty() && !state.has_ended {
             state = self.0.wait(state);
         }
@@ -116,7 +111,7 @@ impl Read for PipeReader {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        self.0.lock().is_dropped = true;
+        self.0.state.lock().is_dropped = true;
         self.0.changed.notify_one();
     }
 }
@@ -124,7 +119,7 @@ impl Drop for Pipe {
 impl PipeWriter {
     /// Hands bytes over, waiting for room. False where the client is gone.
     pub fn put(&self, bytes: Vec<u8>) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         while state.bytes > FEED_BYTES_MAX && !state.is_dropped {
             state = self.0.wait(state);
         }
@@ -138,7 +133,7 @@ impl PipeWriter {
     /// Sends a newline, which a replica skips before its snapshot. Never waits. Returns false, and sends nothing, once
     /// [`PipeWriter::put`] was called or the client is gone.
     pub fn keep_alive(&self) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let is_preparing = !state.has_begun && !state.is_dropped;
         if is_preparing && state.pieces.is_empty() {
             state.bytes += 1;
@@ -150,7 +145,7 @@ impl PipeWriter {
 
 impl Drop for PipeWriter {
     fn drop(&mut self) {
-        self.0.lock().has_ended = true;
+        self.0.state.lock().has_ended = true;
         self.0.changed.notify_one();
     }
 }

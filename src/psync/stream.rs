@@ -4,7 +4,7 @@
 //! lock is held no longer than a copy of [`STREAM_TAKE_BYTES`] takes.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::time::Duration;
 
 use crate::clock;
@@ -12,6 +12,7 @@ use crate::config::OutputLimit;
 use crate::limits::{REPLICA_PING_MS, REPLICA_SILENCE_MS, STREAM_BLOCK_BYTES, STREAM_TAKE_BYTES};
 use crate::rdb::{Loss, Receiver};
 use crate::rt;
+use crate::sync::{Mutex, unpoisoned};
 
 use super::Waiting;
 use super::losses::Losses;
@@ -231,22 +232,15 @@ impl ReplicaState {
     }
 }
 
-impl Shared {
-    /// Each change leaves the state whole: a poisoned lock does no harm.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Stream {
     /// Whether anybody follows, or did not long ago.
     pub fn is_on(&self) -> bool {
-        !self.0.lock().id.is_empty()
+        !self.0.state.lock().id.is_empty()
     }
 
     /// What was there counts no more, and who follows is cut off.
     pub fn begin_anew(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let state = &mut *state;
         state.id = format!("{:040x}", rand::random::<u128>());
         state.blocks.clear();
@@ -260,7 +254,7 @@ impl Stream {
 
     /// See [`Replicas::attach`](super::Replicas::attach).
     pub fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let wanted = asked.onward.as_ref();
         let wanted = wanted.filter(|(id, _)| *id == state.id);
         let wanted = wanted.and_then(|(_, next)| next.checked_sub(1));
@@ -292,7 +286,7 @@ impl Stream {
     }
 
     pub fn append(&self, piece: Piece) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.index = piece.index;
         if !piece.bytes.is_empty() {
             state.append(piece.bytes, piece.index);
@@ -310,14 +304,14 @@ impl Stream {
 
     /// Records that the next piece lacks something of a key.
     pub fn lose(&self, loss: Loss, key: &[u8]) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
         state.followers.iter_mut().for_each(|one| one.omitted += 1);
     }
 
     /// The connections that have something to send.
     pub fn waiting(&self) -> Vec<Waiting> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         let waiting = state.followers.iter();
         let waiting = waiting.filter(|one| one.stage == Stage::Online && one.sent < state.end);
         waiting.map(|one| one.asked.connection).collect()
@@ -325,7 +319,7 @@ impl Stream {
 
     /// See [`Replicas::tick`](super::Replicas::tick). Answers whether something was appended.
     pub fn tick(&self, backlog: Backlog, mut limit: OutputLimit, now_ms: u64) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let state = &mut *state;
         if limit.hard_bytes > 0 {
             // Who is let go on where it was may be as far behind, as in Redis.
@@ -364,7 +358,7 @@ impl Stream {
 
     /// `written_index`: where in the log the last write is.
     pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         let there = state.followers.iter().filter(|one| one.stage != Stage::Cut);
         let views = there.map(|one| ReplicaView {
             address: one.asked.address.clone(),
@@ -403,7 +397,7 @@ impl std::fmt::Debug for Replica {
 impl Replica {
     /// The stream's id, for one that goes on.
     pub fn stream_id(&self) -> String {
-        self.0.shared.lock().id.clone()
+        self.0.shared.state.lock().id.clone()
     }
 
     /// It is about to be sent the checkpoint of this log index. Answers the stream's id, and the offset from which on
@@ -415,10 +409,11 @@ impl Replica {
             let is_there = state.find(self.0.number).is_some();
             is_there && !state.marks.iter().any(|mark| mark.0 == index)
         };
-        let waited = shared
-            .marked
-            .wait_timeout_while(shared.lock(), MARK_PATIENCE, is_missing);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let waited =
+            shared
+                .marked
+                .wait_timeout_while(shared.state.lock(), MARK_PATIENCE, is_missing);
+        let mut state = unpoisoned(waited).0;
         let offset = state.marks.iter().find(|mark| mark.0 == index)?.1;
         if offset < state.begin() {
             return None;
@@ -432,7 +427,7 @@ impl Replica {
 
     /// All of the checkpoint is on its way, with so many omissions.
     pub fn loads(&self, omitted: u64) {
-        let mut state = self.0.shared.lock();
+        let mut state = self.0.shared.state.lock();
         state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
         if let Some(follower) = state.find(self.0.number) {
             follower.stage = Stage::Loads;
@@ -442,18 +437,18 @@ impl Replica {
 
     /// Whether it has what comes before the stream.
     pub fn has_checkpoint(&self) -> bool {
-        let mut state = self.0.shared.lock();
+        let mut state = self.0.shared.state.lock();
         let follower = state.find(self.0.number);
         follower.is_some_and(|one| one.stage != Stage::Waits)
     }
 
     pub fn is_cut_off(&self) -> bool {
-        self.0.shared.lock().find(self.0.number).is_none()
+        self.0.shared.state.lock().find(self.0.number).is_none()
     }
 
     /// Appends what is to be sent next, some at a time.
     pub fn take(&self, out: &mut Vec<u8>) {
-        let mut state = self.0.shared.lock();
+        let mut state = self.0.shared.state.lock();
         let state = &mut *state;
         let followers = state.followers.iter_mut();
         let mut followers = followers.filter(|one| one.stage == Stage::Online);
@@ -477,14 +472,14 @@ impl Replica {
 
     /// It lives: it has read something, or gives a sign while it loads its checkpoint.
     pub fn lives(&self, now_ms: u64) {
-        if let Some(follower) = self.0.shared.lock().find(self.0.number) {
+        if let Some(follower) = self.0.shared.state.lock().find(self.0.number) {
             follower.heard_ms = now_ms;
         }
     }
 
     /// It says how far it is. With the first word it says that it has read its checkpoint.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
-        if let Some(follower) = self.0.shared.lock().find(self.0.number) {
+        if let Some(follower) = self.0.shared.state.lock().find(self.0.number) {
             follower.acknowledged = offset.min(follower.sent);
             follower.heard_ms = now_ms;
             if follower.stage == Stage::Loads {
@@ -496,7 +491,7 @@ impl Replica {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         state.followers.retain(|one| one.number != self.number);
     }
 }

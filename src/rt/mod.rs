@@ -24,6 +24,8 @@ pub mod blocking;
 pub mod buffers;
 mod cross;
 mod descriptors;
+#[cfg(test)]
+pub mod dice;
 mod discard;
 pub mod executor;
 pub mod file;

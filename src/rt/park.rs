@@ -4,8 +4,10 @@ use std::cell::Cell;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::sync::Mutex;
 
 /// How other threads wake a core.
 #[derive(Clone)]
@@ -54,14 +56,9 @@ impl Doorbell {
 
     /// Asks the core to wake one of its tasks, by its number.
     pub(super) fn call(&self, number: u64) {
-        self.calls().push(number);
+        self.0.calls.lock().push(number);
         self.0.called.store(true, Ordering::Release);
         self.ring();
-    }
-
-    // Nothing panics while it holds the lock.
-    fn calls(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether there are calls.
@@ -75,7 +72,7 @@ impl Doorbell {
             return Vec::new();
         }
         self.0.called.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *self.calls())
+        std::mem::take(&mut *self.0.calls.lock())
     }
 }
 

@@ -112,16 +112,7 @@ mod tests {
 
     use super::*;
     use crate::rt::yield_now;
-
-    fn block_on<T>(future: impl Future<Output = T>) -> T {
-        let mut future = pin!(future);
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        loop {
-            if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
-                return output;
-            }
-        }
-    }
+    use crate::sync::block_on;
 
     #[test]
     fn a_synchronous_loop_lets_other_code_run_and_keeps_its_state() {

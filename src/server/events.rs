@@ -1,8 +1,7 @@
 //! Client connect and disconnect events, for subscribers.
 
-use std::sync::{Mutex, PoisonError};
-
 use crate::limits::COMINGS_MAX;
+use crate::sync::Mutex;
 
 /// An event of the connection with this `CLIENT ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +17,7 @@ pub struct ConnectionEvents(Mutex<(Vec<ConnectionEvent>, u64)>);
 
 impl ConnectionEvents {
     pub(super) fn add(&self, coming: ConnectionEvent) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         match seen.0.len() < COMINGS_MAX {
             true => seen.0.push(coming),
             false => seen.1 += 1,
@@ -27,7 +26,7 @@ impl ConnectionEvents {
 
     /// Takes all of it.
     pub fn take(&self) -> (Vec<ConnectionEvent>, u64) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         std::mem::take(&mut *seen)
     }
 }

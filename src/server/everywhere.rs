@@ -2,9 +2,10 @@
 //! memory their connections take; and who watches them come and go.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use crate::limits::CLIENT_BYTES_UNTOLD;
+use crate::sync::Mutex;
 
 use super::events::{ConnectionEvent, ConnectionEvents};
 
@@ -35,11 +36,7 @@ impl Everywhere {
     /// Connections that come and go from now on, as long as somebody has this.
     pub fn watch(&self) -> Arc<ConnectionEvents> {
         let connection_events = Arc::<ConnectionEvents>::default();
-        let mut watching = self
-            .0
-            .watching
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut watching = self.0.watching.lock();
         watching.push(Arc::downgrade(&connection_events));
         self.0.is_watched.store(true, Ordering::Relaxed);
         connection_events
@@ -51,11 +48,7 @@ impl Everywhere {
             return;
         }
         let coming = coming();
-        let mut watching = self
-            .0
-            .watching
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut watching = self.0.watching.lock();
         watching.retain(|one| {
             let watches = one.upgrade();
             watches.map(|one| one.add(coming.clone())).is_some()

@@ -4,9 +4,10 @@
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crate::rt::Doorbell;
+use crate::sync::Mutex;
 use crate::tls::Session;
 
 /// A connection that no core serves yet.
@@ -36,11 +37,6 @@ impl HandoffQueue {
         let _ = self.0.doorbell.set(doorbell);
     }
 
-    /// A poisoned lock means that a thread died between two moves, each of which leaves the list whole.
-    fn all(&self) -> MutexGuard<'_, Vec<Handoff>> {
-        self.0.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Has the core serve the other end of a socket of this process, from any thread. `name` stands for its
     /// address.
     pub fn hand_over(&self, socket: OwnedFd, name: &str) {
@@ -49,7 +45,7 @@ impl HandoffQueue {
 
     /// Hands a connection over, from any thread.
     pub(super) fn push(&self, arrival: Handoff) {
-        self.all().push(arrival);
+        self.0.all.lock().push(arrival);
         self.0.has_any.store(true, Ordering::Release);
         if let Some(doorbell) = self.0.doorbell.get() {
             doorbell.ring();
@@ -64,6 +60,6 @@ impl HandoffQueue {
     /// Takes all that wait.
     pub(super) fn take(&self) -> Vec<Handoff> {
         self.0.has_any.store(false, Ordering::Release);
-        std::mem::take(&mut *self.all())
+        std::mem::take(&mut *self.0.all.lock())
     }
 }

@@ -5,13 +5,14 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustls::ServerConfig;
 
 use crate::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKES_MAX};
 use crate::rt::stand_back;
+use crate::sync::Mutex;
 
 use super::{Handshake, Session, Settings};
 
@@ -42,13 +43,6 @@ struct Orders {
     reads_again: bool,
     new: Vec<(TcpStream, Receiver)>,
     ends: bool,
-}
-
-impl Shared {
-    /// A poisoned lock means that a thread died between two moves, each of which leaves them whole.
-    fn orders(&self) -> MutexGuard<'_, Orders> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Handshakes {
@@ -83,12 +77,7 @@ impl Handshakes {
     /// # Errors
     /// There can be no more threads.
     pub fn start(&self) -> io::Result<()> {
-        let heard = self
-            .0
-            .heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let heard = self.0.heard.lock().take();
         if let Some(heard) = heard {
             let shared = self.0.shared.clone();
             let thread = std::thread::Builder::new().name("handshakes".into());
@@ -102,14 +91,14 @@ impl Handshakes {
 
     /// Has a connection begin, whose socket does not block. `receiver` gets it where it does, on the thread.
     pub fn begin(&self, socket: TcpStream, receiver: Receiver) {
-        self.0.shared.orders().new.push((socket, receiver));
+        self.0.shared.0.lock().new.push((socket, receiver));
         self.0.wake();
     }
 
     /// Has connections that begin from now on be greeted as these settings say. Those that are there stay.
     /// Where the files are wrong, the log says so and everything stays as it was.
     pub fn follow(&self, settings: Settings) {
-        let mut orders = self.0.shared.orders();
+        let mut orders = self.0.shared.0.lock();
         (orders.settings, orders.reads_again) = (settings, true);
         drop(orders);
         self.0.wake();
@@ -117,7 +106,7 @@ impl Handshakes {
 
     /// The same with the settings of before: the files may be others.
     pub fn read_again(&self) {
-        self.0.shared.orders().reads_again = true;
+        self.0.shared.0.lock().reads_again = true;
         self.0.wake();
     }
 }
@@ -131,7 +120,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.orders().ends = true;
+        self.shared.0.lock().ends = true;
         self.wake();
     }
 }
@@ -223,7 +212,7 @@ struct Greeter {
 
 impl Greeter {
     fn new(shared: Arc<Shared>, heard: UnixStream) -> Greeter {
-        let server = shared.orders().server.clone();
+        let server = shared.0.lock().server.clone();
         Greeter {
             shared,
             heard,
@@ -288,7 +277,7 @@ impl Greeter {
 
     /// Takes what others want. Answers whether the thread goes on.
     fn take_orders(&mut self) -> bool {
-        let mut orders = self.shared.orders();
+        let mut orders = self.shared.0.lock();
         let new = std::mem::take(&mut orders.new);
         let reads_again = std::mem::take(&mut orders.reads_again);
         let (settings, ends) = (orders.settings.clone(), orders.ends);

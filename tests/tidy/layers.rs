@@ -14,6 +14,7 @@ const RANKS: &[(&str, u32)] = &[
     ("layout", 0),
     ("limits", 0),
     ("slot", 0),
+    ("sync", 0),
     ("version", 0),
     ("acl", 1),
     ("config", 1),

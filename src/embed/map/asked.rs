@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 
 use crate::config::{Consistency, Durability};
-use crate::inprocess::{Call, Error, wait};
+use crate::inprocess::{Call, Error};
+use crate::sync::block_on;
 
 /// Levels of a call, where they differ from the node's.
 #[derive(Clone, Copy, Default, Debug)]
@@ -78,7 +79,7 @@ impl<T> Asked<T> {
     /// # Errors
     /// See [`Asked`].
     pub fn wait(self) -> Result<T, Error> {
-        wait::wait(self)
+        block_on(self)
     }
 }
 

@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 
 use asked::Levels;
 
-use crate::inprocess::{Error, Reply, wait};
+use crate::inprocess::{Error, Reply};
+use crate::sync::block_on;
 
 use super::node::Node;
 
@@ -257,7 +258,7 @@ where
     /// one that comes or goes may be. Not for threads that run an executor.
     pub fn iter(&self) -> impl Iterator<Item = Result<(K, V), Error>> + Send + use<K, V, C> {
         let mut stream = Box::pin(self.stream());
-        std::iter::from_fn(move || wait::wait(stream.next()))
+        std::iter::from_fn(move || block_on(stream.next()))
     }
 
     /// As [`Map::iter`], for tasks.

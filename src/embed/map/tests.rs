@@ -57,10 +57,10 @@ fn all_entries_are_met() {
     let calls = all
         .iter()
         .map(|(key, value)| map.insert(key, value).with(Durability::Low));
-    wait::wait(futures::future::join_all(calls));
+    block_on(futures::future::join_all(calls));
     let found: Result<BTreeMap<_, _>, Error> = map.iter().collect();
     assert_eq!(found.as_ref(), Ok(&all));
-    let found = wait::wait(map.stream().map(Result::unwrap).collect::<Vec<_>>());
+    let found = block_on(map.stream().map(Result::unwrap).collect::<Vec<_>>());
     assert_eq!((found.len(), found.into_iter().collect()), (1000, all));
     assert_eq!(node.map::<u32, String>("none").iter().count(), 0);
 }

@@ -1,23 +1,13 @@
 //! Entries against a plain model, whatever becomes of them.
 
-use crate::value::{EncodingLimits, Hash, Kind, List};
-
+use crate::rt::dice::Dice;
 use crate::rt::memory::good_size;
+use crate::value::{EncodingLimits, Hash, Kind, List};
 
 use super::shape::unfold;
 use super::*;
 
-struct Dice(u64);
-
 impl Dice {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        (self.0 >> 33) % bound
-    }
-
     /// Bytes of a length around every limit between forms.
     fn bytes(&mut self) -> Vec<u8> {
         let around = [0, 1, 22, 48, 62, 110, 111, 300, WITHIN_MAX as u64, 5000];

@@ -10,7 +10,7 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt};
 
-use crate::checkpoint::tests::{copy_at_once, wait};
+use crate::checkpoint::tests::copy_at_once;
 use crate::checkpoint::{Origin, Store};
 use crate::client::{Client, ClientView, Clients, NOBODY, Wait};
 use crate::command::{by_name, mutation};
@@ -30,6 +30,7 @@ use crate::rt::free_port::free_port;
 use crate::rt::{self, Completion, Ring};
 use crate::shard::Caller;
 use crate::slot::slot_of;
+use crate::sync::block_on;
 use crate::value::Digest;
 
 /// Something to do on the Raft core.
@@ -257,15 +258,15 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
     loop {
         let mut chunk = Vec::new();
         let slice = keyspace.capture_slice(64 * 1024, &mut chunk);
-        wait(feeder.put(chunk)).unwrap();
+        block_on(feeder.put(chunk)).unwrap();
         if slice == Slice::Last {
             break;
         }
     }
-    wait(writer.finish()).unwrap();
+    block_on(writer.finish()).unwrap();
     let (_, export) = store.export().unwrap();
     let pieces = export.map(|piece| piece.unwrap()).collect::<Vec<Bytes>>();
-    (wait(pieces), keyspace.digest())
+    (block_on(pieces), keyspace.digest())
 }
 
 fn chunks(pieces: &[Bytes]) -> Chunks {

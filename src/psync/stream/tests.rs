@@ -102,14 +102,14 @@ fn who_is_slow_is_cut_off_and_nothing_is_kept_for_him() {
         stream.append(piece(&much, index, false));
     }
     assert!(!slow.is_cut_off());
-    assert_eq!(stream.0.lock().blocks.len(), 3);
+    assert_eq!(stream.0.state.lock().blocks.len(), 3);
     stream.append(piece("x", 12, false));
     assert!(slow.is_cut_off() && stream.views(0, 0).is_empty());
-    assert_eq!(stream.0.lock().blocks.len(), 2);
+    assert_eq!(stream.0.state.lock().blocks.len(), 2);
     assert!(slow.begin_at(8).is_none());
     drop(slow);
     // Nobody comes for long.
-    let limit = stream.0.lock().limit;
+    let limit = stream.0.state.lock().limit;
     stream.tick(BACKLOG, limit, clock::now_ms() + 1001);
     assert!(!stream.is_on());
 }

@@ -19,21 +19,23 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+
+use crate::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
+use crate::raft::types::Vote;
+use crate::raft::wire;
+use crate::rt::{self, Moment, net};
+use crate::sync::Mutex;
 
 use super::channel::Duplex;
 use super::frame::{Deframer, put_frame};
 use super::lane::{ANSWER, Kind};
 use super::link::{Link, Target};
 use super::transport::Shared;
-use crate::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
-use crate::raft::types::Vote;
-use crate::raft::wire;
-use crate::rt::{self, Moment, net};
 
 /// The core's side.
 #[derive(Default)]
@@ -75,7 +77,7 @@ impl Repeater {
 
     /// Ends the thread, which is not to take this for a busy core.
     pub(super) fn stop(&self) {
-        *lock(&self.sign) = Sign::default();
+        *self.sign.lock() = Sign::default();
         self.thread.take();
     }
 
@@ -131,10 +133,6 @@ impl Repeater {
     }
 }
 
-fn lock(sign: &Mutex<Sign>) -> MutexGuard<'_, Sign> {
-    sign.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Shows the thread that the core lives, and sees to its connections, until the transport stops.
 pub(super) async fn show_life(shared: Rc<Shared>, heartbeat: Duration) {
     // In this time a leader sends something.
@@ -148,7 +146,7 @@ pub(super) async fn show_life(shared: Rc<Shared>, heartbeat: Duration) {
         }
         let leads = |&(_, at): &(Vote, Moment)| now - at < 2 * period && shared.leads();
         led = led.filter(leads);
-        *lock(&repeater.sign) = Sign {
+        *repeater.sign.lock() = Sign {
             at: now.real,
             vote: led.map(|(vote, _)| vote),
         };
@@ -185,7 +183,7 @@ fn repeat(handed: &Receiver<Line>, sign: &Mutex<Sign>, period: Duration) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        let Sign { at, vote } = *lock(sign);
+        let Sign { at, vote } = *sign.lock();
         let silence = at.elapsed();
         let Some(vote) = vote.filter(|_| silence < busy_max) else {
             lines.clear();
@@ -283,7 +281,7 @@ mod tests {
             .set_read_timeout(Some(Duration::from_secs(60)))
             .unwrap();
         let (repeater, vote) = (Repeater::default(), Vote::new_committed(3, 1));
-        lock(&repeater.sign).vote = Some(vote);
+        repeater.sign.lock().vote = Some(vote);
         let line = Line::new(Box::new(leader), Arc::default());
         repeater.hand_over(line, Duration::from_millis(10));
 

@@ -6,8 +6,9 @@ use std::task::{Context, Poll, ready};
 
 use futures::channel::oneshot;
 
-use super::JoinError;
 use crate::rt;
+
+use super::JoinError;
 
 /// The simulation that the calling task runs in, as openraft sees it. It bears the name of what it
 /// stands in for.
@@ -21,13 +22,7 @@ impl Glommio {
 
     /// Futures that need no task beside them.
     pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
-        let mut future = std::pin::pin!(future);
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        loop {
-            if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
-                return value;
-            }
-        }
+        crate::sync::block_on(future)
     }
 }
 

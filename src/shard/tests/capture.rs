@@ -3,10 +3,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::checkpoint::tests::wait;
 use crate::checkpoint::{Origin, Store, Writer};
 use crate::keyspace::Keyspace;
 use crate::shard::Delivery;
+use crate::sync::block_on;
 use crate::value::Digest;
 
 use super::author::Author;
@@ -58,7 +58,7 @@ fn run_seed(seed: u64, shards: usize) {
     script.deliveries.insert(8, capturing(&writer, index));
 
     run_as_one(seed, shards, &script, &reference, digest);
-    wait(writer.finish()).unwrap();
+    block_on(writer.finish()).unwrap();
     assert_eq!(digest_of(&store, shards), expected);
 }
 
@@ -83,7 +83,7 @@ fn run_layers(seed: u64, shards: usize) {
     for (number, expected) in expected.into_iter().enumerate() {
         script.deliveries.extend(coming.by_ref().take(4));
         let index = script.deliveries.last().unwrap().index;
-        wait(store.idle());
+        block_on(store.idle());
         let origin = Origin {
             index,
             ..Origin::default()
@@ -96,7 +96,7 @@ fn run_layers(seed: u64, shards: usize) {
             drop(writer);
             continue;
         }
-        wait(writer.finish()).unwrap();
+        block_on(writer.finish()).unwrap();
         assert_eq!(digest_of(&store, shards), expected, "checkpoint {number}");
     }
 }

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::checkpoint::tests::wait;
 use crate::checkpoint::{Origin, SnapshotReader, Store};
 use crate::shard::Delivery;
+use crate::sync::block_on;
 
 use super::author::Author;
 use super::node::Node;
@@ -15,7 +15,7 @@ use super::{run_as_one, run_seeds};
 fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> SnapshotReader {
     let writer = store.begin(Origin::default()).unwrap();
     let feeder = writer.feeder();
-    wait(async {
+    block_on(async {
         for chunk in chunks {
             feeder.put(chunk).await.unwrap();
         }

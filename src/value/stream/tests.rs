@@ -1,19 +1,8 @@
 use std::collections::BTreeMap;
 
+use crate::rt::dice::Dice;
+
 use super::*;
-
-/// A number below a bound, from a sequence that a seed fixes.
-struct Draws(u64);
-
-impl Draws {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (self.0 >> 33) as usize % bound
-    }
-}
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -58,8 +47,8 @@ fn read_back(image: &[u8]) -> Result<Stream, ImageError> {
 }
 
 /// Few kinds of entries, some with names that no other has, some empty or large.
-fn draw_fields(draws: &mut Draws) -> Fields {
-    let value = |draws: &mut Draws| match draws.below(30) {
+fn draw_fields(draws: &mut Dice) -> Fields {
+    let value = |draws: &mut Dice| match draws.below(30) {
         0 => vec![b'v'; 200],
         1 => vec![b'v'; 5000],
         _ => draws.below(100_000).to_string().into_bytes(),
@@ -78,7 +67,7 @@ fn draw_fields(draws: &mut Draws) -> Fields {
 }
 
 impl Model {
-    fn append(&mut self, draws: &mut Draws, streams: &mut [Stream], limits: &EncodingLimits) {
+    fn append(&mut self, draws: &mut Dice, streams: &mut [Stream], limits: &EncodingLimits) {
         let ms = draws.below(3) as u64;
         let id = match ms {
             0 => self.last_id.next().unwrap(),
@@ -94,7 +83,7 @@ impl Model {
     }
 
     /// An id that is there, mostly.
-    fn pick(&self, draws: &mut Draws) -> StreamId {
+    fn pick(&self, draws: &mut Dice) -> StreamId {
         let ids = self.entries.len();
         match draws.below(8) {
             0 => id(draws.below(200) as u64, 0),
@@ -105,7 +94,7 @@ impl Model {
         }
     }
 
-    fn delete(&mut self, draws: &mut Draws, streams: &mut [Stream]) {
+    fn delete(&mut self, draws: &mut Dice, streams: &mut [Stream]) {
         let id = self.pick(draws);
         let at = self.entries.iter().position(|(found, _)| *found == id);
         for stream in streams {
@@ -118,7 +107,7 @@ impl Model {
         }
     }
 
-    fn trim(&mut self, draws: &mut Draws, streams: &mut [Stream]) {
+    fn trim(&mut self, draws: &mut Dice, streams: &mut [Stream]) {
         let len = self.entries.len();
         let (to, exact) = match draws.below(2) {
             0 => {
@@ -160,7 +149,7 @@ impl Model {
         self.entries.drain(..gone[0]);
     }
 
-    fn check(&self, draws: &mut Draws, stream: &Stream) {
+    fn check(&self, draws: &mut Dice, stream: &Stream) {
         assert_eq!(stream.len(), self.entries.len());
         assert_eq!(stream.last_id(), self.last_id);
         assert_eq!(stream.max_deleted_id(), self.max_deleted_id);
@@ -190,7 +179,7 @@ impl Model {
 #[test]
 fn equals_a_vector_of_entries() {
     for seed in 0..24 {
-        let mut draws = Draws(seed);
+        let mut draws = Dice(seed);
         let limits = EncodingLimits {
             stream_entries: [0, 3, 20, 100][seed as usize % 4],
             stream_bytes: [4096, 0, 150][seed as usize % 3],
@@ -256,7 +245,7 @@ fn check_group(group: &Group, expected: &Held) {
 #[test]
 fn a_group_equals_a_map() {
     for seed in 0..8 {
-        let mut draws = Draws(seed);
+        let mut draws = Dice(seed);
         let (mut expected, mut streams) = (Held::new(), [Stream::default(), Stream::default()]);
         for stream in &mut streams {
             stream.put_group(b"g", Group::new(StreamId::MIN, None));
@@ -382,7 +371,7 @@ fn names_are_stored_once_and_memory_shrinks() {
 
 #[test]
 fn a_forged_image_is_refused_or_harmless() {
-    let mut draws = Draws(1);
+    let mut draws = Dice(1);
     let mut stream = job_events(150);
     for n in 1..50 {
         assert!(stream.delete(id(1_700_000_000_000 + 21 * n, 0)));
