@@ -64,9 +64,6 @@ impl Writer {
         let done = answer(done).await;
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
-
-    /// Gives the checkpoint up; the one before stays.
-    pub fn abort(self) {}
 }
 
 impl Drop for Writer {

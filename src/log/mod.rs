@@ -143,6 +143,57 @@ pub trait Log {
     fn keep_recent(&self, bytes_max: usize);
 }
 
+/// For a [`Log`] that wraps the one in its field `log`: the methods other than `append`, `truncate_after` and `read`.
+macro_rules! forward_to_log {
+    () => {
+        fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.purge(through)
+        }
+
+        fn last(&self) -> Option<Position> {
+            self.log.last()
+        }
+
+        fn purged(&self) -> Option<Position> {
+            self.log.purged()
+        }
+
+        fn synced(&self) -> u64 {
+            self.log.synced()
+        }
+
+        fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.sync()
+        }
+
+        fn lacks_room(&self) -> Option<String> {
+            self.log.lacks_room()
+        }
+
+        fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.close()
+        }
+
+        fn loss_kept(&self) -> io::Result<()> {
+            self.log.loss_kept()
+        }
+
+        fn bytes(&self) -> u64 {
+            self.log.bytes()
+        }
+
+        fn recent_bytes(&self) -> usize {
+            self.log.recent_bytes()
+        }
+
+        fn keep_recent(&self, bytes_max: usize) {
+            self.log.keep_recent(bytes_max);
+        }
+    };
+}
+
+pub(crate) use forward_to_log;
+
 /// Which engine keeps the log (`log-backend segment|fjall`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backend {

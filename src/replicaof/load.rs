@@ -103,8 +103,12 @@ fn take_all<'r>(
                 batch.push(command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], 0)?)
             }
             Item::LeftOut(left_out) => {
-                let key = left_out.key.escape_ascii();
-                tracing::warn!("full sync skipped key '{key}': {}", left_out.what);
+                match (left_out.key.escape_ascii(), &left_out.what) {
+                    (_, what) if left_out.key.is_empty() => {
+                        tracing::warn!("full sync skipped {what}")
+                    }
+                    (key, what) => tracing::warn!("full sync skipped key '{key}': {what}"),
+                }
                 batch.drop_write(&format!("unsupported in the snapshot: {}", left_out.what));
             }
             // A replica passes on its master's stream, which does not select the database again.

@@ -39,23 +39,12 @@ pub fn there_is() -> u64 {
     })
 }
 
-/// What this process has of it.
-#[derive(Debug, Clone, Copy)]
-pub struct Used {
-    pub resident_bytes: u64,
-}
-
-/// Reads what this process has; 0 where nobody tells.
-pub fn used() -> Used {
+/// This process' resident memory; 0 if it is unknown.
+pub fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let field = |name: &str| {
-        let line = status.lines().find(|line| line.starts_with(name));
-        let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
-    };
-    Used {
-        resident_bytes: field("VmRSS:"),
-    }
+    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
+    kib.unwrap_or(0) * 1024
 }
 
 /// Whether [`in_use`] is one node's memory: true in the server and in a simulation, false in an application.

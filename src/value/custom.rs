@@ -250,13 +250,6 @@ impl fmt::Debug for Custom {
 }
 
 impl Kind for Custom {
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::Custom(own) => Some(own),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Custom(Box::new(self))
     }
@@ -324,7 +317,7 @@ mod tests {
         let mut image = Vec::new();
         value.write_image(&mut image);
         let read = Value::read_image(&mut ImageReader::new(&image)).unwrap();
-        assert_eq!(Custom::of(&read).unwrap().get(), Some(&Count(8)));
+        assert!(matches!(&read, Value::Custom(read) if read.get() == Some(&Count(8))));
         assert_eq!((read.type_name(), read.view().encoding()), ("count", "raw"));
         for cut in 0..image.len() {
             assert!(Value::read_image(&mut ImageReader::new(&image[..cut])).is_err());

@@ -393,13 +393,6 @@ impl Kind for Hash {
         self.0.settle(is_sparse);
     }
 
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::Hash(hash) => Some(hash),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Hash(self)
     }

@@ -496,13 +496,6 @@ impl Kind for List {
         self.0.settle(is_sparse);
     }
 
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::List(list) => Some(list),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::List(self)
     }

@@ -107,10 +107,8 @@ impl Value {
     }
 }
 
-/// A structure that a [`Value`] can hold: lets the keyspace hand out a typed reference or refuse
-/// with `WRONGTYPE`.
+/// A structure that a [`Value`] can hold.
 pub trait Kind: Sized {
-    fn of(value: &Value) -> Option<&Self>;
     fn into_value(self) -> Value;
 
     /// Bytes that it takes beyond its place in the table, estimated. O(1).
@@ -130,13 +128,6 @@ impl Kind for Text {
     #[inline]
     fn heap_bytes(&self) -> usize {
         Text::heap_bytes(self)
-    }
-
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::String(text) => Some(text),
-            _ => None,
-        }
     }
 
     fn into_value(self) -> Value {

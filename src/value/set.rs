@@ -377,13 +377,6 @@ impl Kind for Set {
         self.0.settle(is_sparse);
     }
 
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::Set(set) => Some(set),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Set(self)
     }

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::resp::Reply;
 use crate::rt::memory::good_size;
 
 use super::StringRef;
@@ -95,12 +94,6 @@ impl Text {
     #[inline]
     pub fn as_bytes(&self) -> Cow<'_, [u8]> {
         self.view().as_bytes()
-    }
-
-    /// As a bulk reply, without a copy.
-    #[inline]
-    pub fn reply(&self) -> Reply<'_> {
-        self.view().reply()
     }
 
     /// Length in bytes. O(1), or O(digits).

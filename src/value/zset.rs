@@ -335,13 +335,6 @@ impl Kind for SortedSet {
         self.0.settle(is_sparse);
     }
 
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::SortedSet(set) => Some(set),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::SortedSet(self)
     }

@@ -42,7 +42,7 @@ impl Model {
 }
 
 /// A collection beside its model.
-trait Subject: Kind + Clone + Default {
+trait Subject: Kind + Clone + Default + 'static {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool;
     fn remove(&mut self, name: &[u8]) -> bool;
     fn members(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
@@ -177,13 +177,20 @@ pub fn check(data: &[u8]) {
     }
 }
 
-fn restored<K: Kind + Clone>(collection: &K) -> K {
+fn restored<K: Kind + Clone + 'static>(collection: &K) -> K {
     let mut image = Vec::new();
     let value = collection.clone().into_value();
     value.write_image(&mut image);
     let back = Value::read_image(&mut ImageReader::new(&image)).unwrap();
     assert_eq!(back.view().encoding(), value.view().encoding());
-    K::of(&back).unwrap().clone()
+    let back: &dyn std::any::Any = match &back {
+        Value::List(list) => list,
+        Value::Set(set) => set,
+        Value::Hash(hash) => hash,
+        Value::SortedSet(set) => set,
+        other => other,
+    };
+    back.downcast_ref::<K>().unwrap().clone()
 }
 
 fn members<S: Subject>(kind: u8, steps: &[u8]) {

@@ -17,7 +17,7 @@ use crate::error::Fatal;
 use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::legacy::{self, failpoint};
 use crate::log::meta::Meta;
-use crate::log::{Done, Log, Position, Record};
+use crate::log::{Done, Log, Position, Record, forward_to_log};
 
 /// Migrates the vote, and wraps `log` if it holds legacy records.
 ///
@@ -132,49 +132,7 @@ impl Log for LegacyLog {
         })
     }
 
-    fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.purge(through)
-    }
-
-    fn last(&self) -> Option<Position> {
-        self.log.last()
-    }
-
-    fn purged(&self) -> Option<Position> {
-        self.log.purged()
-    }
-
-    fn synced(&self) -> u64 {
-        self.log.synced()
-    }
-
-    fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.sync()
-    }
-
-    fn lacks_room(&self) -> Option<String> {
-        self.log.lacks_room()
-    }
-
-    fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.close()
-    }
-
-    fn loss_kept(&self) -> io::Result<()> {
-        self.log.loss_kept()
-    }
-
-    fn bytes(&self) -> u64 {
-        self.log.bytes()
-    }
-
-    fn recent_bytes(&self) -> usize {
-        self.log.recent_bytes()
-    }
-
-    fn keep_recent(&self, bytes_max: usize) {
-        self.log.keep_recent(bytes_max);
-    }
+    forward_to_log!();
 }
 
 #[cfg(test)]

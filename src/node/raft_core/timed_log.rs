@@ -10,7 +10,7 @@ use std::time::Instant;
 use futures::future::LocalBoxFuture;
 
 use crate::clock;
-use crate::log::{Done, Log, Position, Record};
+use crate::log::{Done, Log, Position, Record, forward_to_log};
 use crate::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
 
 /// Stages of entries, measured on the Raft core.
@@ -67,10 +67,6 @@ impl Log for TimedLog {
         self.log.truncate_after(last)
     }
 
-    fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.purge(through)
-    }
-
     fn read(
         &self,
         range: Range<u64>,
@@ -79,43 +75,5 @@ impl Log for TimedLog {
         self.log.read(range, bytes_max)
     }
 
-    fn last(&self) -> Option<Position> {
-        self.log.last()
-    }
-
-    fn purged(&self) -> Option<Position> {
-        self.log.purged()
-    }
-
-    fn synced(&self) -> u64 {
-        self.log.synced()
-    }
-
-    fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.sync()
-    }
-
-    fn lacks_room(&self) -> Option<String> {
-        self.log.lacks_room()
-    }
-
-    fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.log.close()
-    }
-
-    fn loss_kept(&self) -> io::Result<()> {
-        self.log.loss_kept()
-    }
-
-    fn bytes(&self) -> u64 {
-        self.log.bytes()
-    }
-
-    fn recent_bytes(&self) -> usize {
-        self.log.recent_bytes()
-    }
-
-    fn keep_recent(&self, bytes_max: usize) {
-        self.log.keep_recent(bytes_max);
-    }
+    forward_to_log!();
 }

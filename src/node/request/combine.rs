@@ -23,6 +23,16 @@ use crate::tracking::Tracked;
 use super::save::SHUTDOWN_FAILED;
 use super::{monitor, save, waiting};
 
+/// The contents of the answers of one kind.
+macro_rules! each {
+    ($kind:ident in $answers:expr) => {
+        $answers.into_iter().filter_map(|answer| match answer {
+            Answer::$kind(content) => Some(content),
+            _ => None,
+        })
+    };
+}
+
 impl Engine {
     /// Takes an answer to a question of this core; with the last one, the client gets its reply.
     pub(in crate::node) fn answered(
@@ -43,10 +53,7 @@ impl Engine {
         monitor::begin_watch(self, &gather, clients);
         let mut reply = None;
         if let Purpose::Eventual(join) = &gather.purpose {
-            let answers = gather.answers.drain(..).filter_map(|answer| match answer {
-                Answer::Eventual(answer) => Some(answer),
-                _ => None,
-            });
+            let answers = each!(Eventual in gather.answers.drain(..));
             reply = Some(join.finish(answers));
         }
         let Some(client) = clients.client(gather.client) else {
@@ -60,10 +67,7 @@ impl Engine {
             // These two requests are still in the connection's input, and are dispatched again.
             Purpose::Census => audience(&gather.answers).complete_census(client, number),
             Purpose::Seek => {
-                let found = gather.answers.iter().find_map(|answer| match answer {
-                    Answer::Client(found) => *found,
-                    _ => None,
-                });
+                let found = each!(Client in &gather.answers).find_map(|found| *found);
                 client.session.tracking.sought =
                     Some(found.map_or(Sought::NotThere, Sought::Found));
             }
@@ -105,27 +109,18 @@ impl Engine {
                 latency_histogram(names, &self.snapshot(answers).commands)
             }
             Purpose::ClientLines => {
-                let lines = answers.iter().filter_map(|answer| match answer {
-                    Answer::Lines(lines) => Some(lines),
-                    _ => None,
-                });
+                let lines = each!(Lines in answers);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
             Purpose::SlowEntries(count) => {
                 slow_entries(answers, self.config.slowlog_len_max().min(*count))
             }
             Purpose::Refusals(count) => {
-                let refusals = answers.iter().flat_map(|answer| match answer {
-                    Answer::Refusals(refusals) => &refusals[..],
-                    _ => &[],
-                });
+                let refusals = each!(Refusals in answers).flatten();
                 user_show::refusals(refusals.cloned(), *count, clock::now_ms())
             }
             Purpose::SlowCount => {
-                let entries = answers.iter().map(|answer| match answer {
-                    Answer::Slow(entries) => entries.len(),
-                    _ => 0,
-                });
+                let entries = each!(Slow in answers).map(Vec::len);
                 Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
             Purpose::Killed { old_form: false } | Purpose::Unblocked => Reply::count(counted),
@@ -201,10 +196,7 @@ impl Engine {
         let mut used_bytes = self.memory.bytes();
         let mut held = Held::default();
         let mut watched_keys = std::collections::HashSet::new();
-        for answer in answers {
-            let Answer::Report(report) = answer else {
-                continue;
-            };
+        for report in each!(Report in answers) {
             all.merge(&report.metrics);
             commands_per_second += report.commands_per_second;
             listened.merge(&report.listening);
@@ -311,11 +303,7 @@ impl Engine {
 /// Who is listened to on all cores, and on the nodes that answered.
 fn audience(answers: &[Answer]) -> Audience {
     let mut all = Audience::default();
-    for answer in answers {
-        if let Answer::Audience(audience) = answer {
-            all.merge(audience);
-        }
-    }
+    each!(Audience in answers).for_each(|audience| all.merge(audience));
     all
 }
 
@@ -331,31 +319,19 @@ fn latency_histogram(
 
 /// What the cores counted, together.
 fn counted(answers: &[Answer]) -> usize {
-    let counts = answers.iter().map(|answer| match answer {
-        Answer::Count(count) => *count,
-        _ => 0,
-    });
+    let counts = each!(Count in answers);
     counts.sum()
 }
 
 /// Events of the latency monitor that any core had.
 fn events_of(answers: &[Answer]) -> HashSet<&'static str> {
-    let events = answers.iter().flat_map(|answer| match answer {
-        Answer::Events(names) => &names[..],
-        _ => &[],
-    });
+    let events = each!(Events in answers).flatten();
     events.copied().collect()
 }
 
 /// The newest entries of all cores' slow logs, as `SLOWLOG GET` shows them.
 fn slow_entries(answers: &[Answer], count: usize) -> Reply<'static> {
-    let mut entries: Vec<_> = answers
-        .iter()
-        .flat_map(|answer| match answer {
-            Answer::Slow(entries) => &entries[..],
-            _ => &[],
-        })
-        .collect();
+    let mut entries: Vec<_> = each!(Slow in answers).flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
@@ -405,8 +381,7 @@ fn add_keyspace(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
 }
 
 fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
-    let used = rt::memory::used();
-    memory.rss_bytes = used.resident_bytes;
+    memory.rss_bytes = rt::memory::resident_bytes();
     memory.used_bytes_peak = peak_bytes;
     memory.system_bytes = rt::memory::there_is();
 }

@@ -326,13 +326,6 @@ impl Drop for Stream {
 }
 
 impl Kind for Stream {
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
     fn into_value(self) -> Value {
         Value::Stream(Box::new(self))
     }
