@@ -2,7 +2,7 @@
 //! cluster, checkpoints.
 //!
 //! ```text
-//! group --Applier--> joint -> sequencer -> deliveries to the shards
+//! group --Applier--> state machine -> sequencer -> deliveries to the shards
 //!                      |----> checkpoints, this node's own and another's
 //! ```
 //!

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! openraft -> Network/Client -> Pipeline (appends in flight) -> Peers
-//!                                   |- attendance: who has to have an entry before
+//!                                   |- in_sync: who has to have an entry before
 //! ```
 //!
 //! Not done here: connections (`network`).
