@@ -9,6 +9,7 @@ use crate::resp::{Args, Error, Reply};
 use crate::value::{Text, Value};
 
 use super::bytes_of;
+use super::vector::widened;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -59,19 +60,14 @@ impl Operation {
     fn apply(self, sources: &[Cow<'_, [u8]>]) -> Vec<u8> {
         let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
         let (first, others) = sources.split_at(1);
-        let against_others = |combine: fn(u8, u8) -> u8| {
-            let mut result = fold(others, length, |a, b| a | b);
-            merge(&mut result, &first[0], combine);
-            result
-        };
         match self {
             Operation::And => fold(sources, length, |a, b| a & b),
             Operation::Or => fold(sources, length, |a, b| a | b),
             Operation::Xor => fold(sources, length, |a, b| a ^ b),
-            Operation::Not => first[0].iter().map(|byte| !byte).collect(),
-            Operation::Diff => against_others(|others, first| first & !others),
-            Operation::Diff1 => against_others(|others, first| others & !first),
-            Operation::AndOr => against_others(|others, first| first & others),
+            Operation::Not => widened(|| first[0].iter().map(|byte| !byte).collect()),
+            Operation::Diff => against(&first[0], others, length, |others, first| first & !others),
+            Operation::Diff1 => against(&first[0], others, length, |others, first| others & !first),
+            Operation::AndOr => against(&first[0], others, length, |others, first| first & others),
             Operation::One => {
                 let (mut once, mut repeated) = (vec![0; length], vec![0; length]);
                 for source in sources {
@@ -97,12 +93,29 @@ fn fold(sources: &[Cow<'_, [u8]>], length: usize, combine: impl Fn(u8, u8) -> u8
     result
 }
 
+/// Combines the union of the other sources with the first.
+fn against(
+    first: &[u8],
+    others: &[Cow<'_, [u8]>],
+    length: usize,
+    combine: impl Fn(u8, u8) -> u8,
+) -> Vec<u8> {
+    let mut result = fold(others, length, |a, b| a | b);
+    merge(&mut result, first, combine);
+    result
+}
+
 fn merge(result: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (common, beyond) = result.split_at_mut(source.len());
-    for (byte, other) in common.iter_mut().zip(source) {
-        *byte = combine(*byte, *other);
-    }
-    beyond.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    widened(
+        #[inline(always)]
+        || {
+            for (byte, other) in common.iter_mut().zip(source) {
+                *byte = combine(*byte, *other);
+            }
+            beyond.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+        },
+    );
 }
 
 /// `BITOP operation destination source ..`

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use super::vector;
+
 /// The bit at `offset`.
 pub fn get(bytes: &[u8], offset: usize) -> bool {
     bytes
@@ -17,16 +19,7 @@ pub fn count(bytes: &[u8], range: Range<usize>) -> usize {
     }
     let edges = (range.start..whole.start).chain(whole.end..range.end);
     let at_edges = edges.filter(|&offset| get(bytes, offset)).count();
-    // Eight bytes at a time: one instruction each.
-    let words = bytes[whole.start / 8..whole.end / 8].chunks(8);
-    let inside: u32 = words
-        .map(|word| {
-            let mut padded = [0; 8];
-            padded[..word.len()].copy_from_slice(word);
-            u64::from_le_bytes(padded).count_ones()
-        })
-        .sum();
-    at_edges + inside as usize
+    at_edges + vector::count_ones(&bytes[whole.start / 8..whole.end / 8])
 }
 
 /// The first place in `range`, which lies within, where the bit is `bit`. O(bytes).
@@ -35,9 +28,7 @@ pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let mut offset = range.start;
     while offset < range.end {
         if offset.is_multiple_of(8) && bytes[offset / 8] == passed {
-            let rest = &bytes[offset / 8..];
-            let run = rest.iter().take_while(|byte| **byte == passed).count();
-            offset += run * 8;
+            offset += 8 * vector::run_length(&bytes[offset / 8..range.end.div_ceil(8)], passed);
         } else if get(bytes, offset) == bit {
             return Some(offset);
         } else {

@@ -8,6 +8,7 @@ mod bitop;
 mod bits;
 mod field;
 mod specs;
+mod vector;
 
 pub(in crate::command) use specs::SPECS;
 

@@ -49,9 +49,15 @@ pub fn raise(registers: &mut [u8], mark: Mark) {
 
 /// Appends registers that hold this.
 pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) {
-    for &[a, b, c, d] in values.as_chunks::<4>().0 {
-        let four = [a, b, c, d].into_iter().rev();
-        let four = four.fold(0, |bits, value| bits << VALUE_BITS | u32::from(value));
-        out.extend_from_slice(&four.to_le_bytes()[..3]);
+    let start = out.len();
+    out.resize(start + BYTES - HEADER_BYTES, 0);
+    let groups = out[start..].as_chunks_mut::<6>().0.iter_mut();
+    for (group, eight) in groups.zip(values.as_chunks::<8>().0) {
+        // Closes the gaps between neighbours, then between pairs, then between the two halves.
+        let bits = u64::from_le_bytes(*eight);
+        let bits = bits & 0x003F_003F_003F_003F | (bits & 0x3F00_3F00_3F00_3F00) >> 2;
+        let bits = bits & 0x0000_0FFF_0000_0FFF | (bits & 0x0FFF_0000_0FFF_0000) >> 4;
+        let bits = bits & 0x00FF_FFFF | (bits >> 32) << 24;
+        group.copy_from_slice(&bits.to_le_bytes()[..6]);
     }
 }

@@ -18,6 +18,7 @@ mod sketch;
 mod sparse;
 #[cfg(test)]
 mod tests;
+mod vector;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 

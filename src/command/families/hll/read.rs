@@ -1,12 +1,20 @@
 //! HyperLogLog reads.
 
+use std::cell::RefCell;
+use std::hash::{BuildHasher, RandomState};
+
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
 use crate::value::StringRef;
 
 use super::estimate::{self, Histogram};
-use super::sketch::{self, Mark, REGISTERS, Sketch};
+use super::sketch::{self, Form, Mark, REGISTERS, Sketch};
+use super::vector;
+
+const COUNTS_CACHED: usize = 1024;
 
 /// Elements that the test counts, and by how many standard errors it may be off.
 const TESTED: u64 = 100_000;
@@ -31,17 +39,36 @@ pub(super) fn pfcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 fn count(sketch: &Sketch<'_>) -> u64 {
     sketch.kept_count().unwrap_or_else(|| {
+        if sketch.form == Form::Dense {
+            return count_dense(sketch);
+        }
         let mut registers: Histogram = [0; _];
         sketch.each(|value, length| registers[usize::from(value)] += length as u32);
         estimate::count(&registers)
     })
 }
 
+/// Redis caches the count in the value. Here a read changes nothing, so each thread caches it by a hash of the registers.
+fn count_dense(sketch: &Sketch<'_>) -> u64 {
+    thread_local! {
+        /// Unknown to clients, so that they cannot construct a collision.
+        static SEED: u64 = RandomState::new().hash_one(0);
+        static COUNTS: RefCell<Vec<(u128, u64)>> = RefCell::new(vec![(0, 0); COUNTS_CACHED]);
+    }
+    let hash = xxh3_128_with_seed(sketch.registers(), SEED.with(|seed| *seed));
+    COUNTS.with_borrow_mut(|counts| {
+        let cached = &mut counts[hash as usize % COUNTS_CACHED];
+        if cached.0 != hash {
+            let mut values = [0; REGISTERS];
+            sketch.merge_into(&mut values);
+            *cached = (hash, count_of(&values));
+        }
+        cached.1
+    })
+}
+
 fn count_of(values: &[u8; REGISTERS]) -> u64 {
-    let mut registers: Histogram = [0; _];
-    let values = values.iter().map(|value| usize::from(*value));
-    values.for_each(|value| registers[value] += 1);
-    estimate::count(&registers)
+    estimate::count(&vector::histogram(values))
 }
 
 /// Counts elements whose number is known, in both forms: they hold the same, and are not far off.

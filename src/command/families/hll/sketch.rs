@@ -13,7 +13,7 @@
 
 use crate::resp::Error;
 
-use super::{dense, sparse};
+use super::{dense, sparse, vector};
 
 pub const REGISTERS: usize = 1 << REGISTER_BITS;
 
@@ -117,6 +117,9 @@ impl<'s> Sketch<'s> {
 
     /// Raises each of these registers to what it holds here.
     pub fn merge_into(&self, values: &mut [u8; REGISTERS]) {
+        if self.form == Form::Dense {
+            return vector::merge_dense(self.registers(), values);
+        }
         let mut at = 0;
         self.each(|value, length| {
             if value > 0 {

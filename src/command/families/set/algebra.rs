@@ -86,6 +86,7 @@ fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'
         .unwrap_or_default();
     sets.sort_by_key(|set| set.len());
     let smallest = sets.first().copied();
+    sets.dedup_by(|one, before| std::ptr::eq(*one, *before));
     smallest
         .into_iter()
         .flat_map(Set::iter)
