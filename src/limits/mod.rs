@@ -93,6 +93,12 @@ pub const CORES_MAX: usize = 128;
 /// request at a time: 16 commands an entry, not 25).
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
+/// Microseconds between an entry's local write and its commit from which the quorum is distant, and the entries in
+/// flight to such a quorum. A command then waits for 1/32 of a round trip on average before it is proposed.
+/// The simulation's links are near the bound, so that it changes between both ways.
+pub const DISTANT_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
+pub const ENTRIES_PIPELINED_MAX: usize = 16;
+
 /// Bytes of one log entry above which the Raft core starts the next one, so that followers and
 /// apply work in slices. A single larger command still travels alone.
 pub const ENTRY_BYTES_SOFT: usize = 1024 * 1024;
@@ -152,6 +158,10 @@ pub const FRESH_TOLD_MS: u64 = 10;
 
 /// Bytes of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Bytes per durable write from which a new segment is not filled with zeros first: writing them would cost more than
+/// the file system's journal commits that they save.
+pub const LOG_UNZEROED_BYTES_PER_SYNC: u64 = 256 * 1024;
 
 /// Bytes of recent log payloads kept in memory, for followers and for apply: what a follower that
 /// is a second behind asks for, without the disk.
@@ -249,6 +259,10 @@ pub const LINGER_SILENCE_MS: u64 = 2000;
 /// Connections of one core that are only there to read why they are not served, or not any more, at a
 /// time; others are closed without waiting for that.
 pub const TURNED_AWAY_MAX: usize = 128;
+
+/// Bytes of a string from which `GET` sends it from the keyspace, without a copy: below, a copy costs less than the
+/// reference and the vectored send.
+pub const SHARED_BYTES_MIN: usize = 8 * 1024;
 
 /// After how many ms of silence a connection's buffers are given back.
 pub const BUFFERS_KEPT_MS: u64 = 2000;
@@ -355,7 +369,7 @@ pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 /// votes, so it has to outlast back-pressure from the shards.
 pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
-const _: () = assert!(ENTRIES_IN_FLIGHT as u64 * 16 <= PROPOSALS_QUEUED_MAX);
+const _: () = assert!(ENTRIES_PIPELINED_MAX as u64 * 16 <= PROPOSALS_QUEUED_MAX);
 const _: () = assert!((REQUEST_BYTES_MAX / ENTRY_BYTES_SOFT) as u64 * 2 <= PROPOSALS_QUEUED_MAX);
 
 /// Bytes of one file of a witness' log, and of its log before it takes a checkpoint of nothing and forgets it: some
@@ -441,6 +455,10 @@ pub const REMOVED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Changed keys that one database of a shard remembers for the next checkpoint, at 8 bytes each. Where
 /// more change, it looks at every key.
 pub const CHANGED_KEYS_MAX: usize = 1 << 20;
+
+/// Bytes of the longest record that goes into a pack, and of a pack: above them, a row's fixed cost no longer matters.
+pub const CHECKPOINT_PACKED_BYTES_MAX: usize = 2048;
+pub const CHECKPOINT_PACK_BYTES: usize = 32 * 1024;
 
 /// Bytes of the chunks in which an image is read back.
 pub const CHECKPOINT_READ_BYTES: usize = 256 * 1024;

@@ -65,3 +65,12 @@ pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Replies within replies that a script may return: it can put a table into itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
+
+/// Bytes of the longest script that is analysed for the keys that it touches, which every shard does once.
+pub const SCRIPT_ANALYSED_BYTES_MAX: usize = 64 * 1024;
+
+/// Results of that analysis that a shard keeps: several times the scripts of an application.
+pub const SCRIPT_PROOFS_MAX: usize = 4096;
+
+/// Lua VMs of a process, and so scripts that run at once. Each reserves 4 GiB of addresses.
+pub const SCRIPT_ENGINES_MAX: usize = 64;

@@ -3,14 +3,14 @@
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::format::{SEGMENT_HEADER_BYTES, Seed, SegmentHeader};
+use super::format::{SEGMENT_HEADER_BYTES, Seed, SegmentHeader, Splice};
 use crate::limits::LOG_RESERVE_BYTES;
 use crate::rt::file::AlignedBuffer;
 
@@ -154,6 +154,48 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// As [`SegmentFile::write_at`], with one vectored write as a rule. Returns the bytes written.
+    pub(super) fn write_spliced_at(
+        &self,
+        frame: &[u8],
+        splices: &[Splice<'_>],
+        offset: u64,
+    ) -> io::Result<u64> {
+        if splices.is_empty() {
+            return self.write_at(frame, offset).map(|()| frame.len() as u64);
+        }
+        let (mut slices, mut start) = (Vec::with_capacity(2 * splices.len() + 1), 0);
+        for (at, bytes) in splices {
+            slices.extend([&frame[start..*at], bytes].map(IoSlice::new));
+            start = *at;
+        }
+        slices.push(IoSlice::new(&frame[start..]));
+        let (mut rest, mut end) = (&mut slices[..], offset);
+        while !rest.is_empty() {
+            let count = rest.len().min(libc::UIO_MAXIOV as usize) as libc::c_int;
+            // SAFETY: an `IoSlice` is an `iovec`, and these outlive the call; `self` keeps the descriptor open.
+            let written = unsafe {
+                libc::pwritev(
+                    self.buffered_fd(),
+                    rest.as_ptr().cast(),
+                    count,
+                    end as libc::off_t,
+                )
+            };
+            match usize::try_from(written).map_err(|_| io::Error::last_os_error()) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    IoSlice::advance_slices(&mut rest, written);
+                    end += written as u64;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.note_end(end);
+        Ok(end - offset)
+    }
+
     /// Allocates blocks for a write that makes the file longer, so that it cannot run out of space.
     ///
     /// # Errors
@@ -223,6 +265,15 @@ impl SegmentFile {
     }
 }
 
+/// How a new segment gets its blocks. Either way they read as zeros, and a write to them cannot run out of space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fill {
+    /// They are written, so that a durable write changes no metadata.
+    Zeros,
+    /// They are only allocated, if the file system can do that.
+    Reserved,
+}
+
 /// Makes the file at `path` into the segment `sequence` of at least `bytes`: header first, zeros
 /// where it never had bytes, synced. `go_on` is asked now and then; `false` gives
 /// `ErrorKind::Interrupted`.
@@ -230,6 +281,7 @@ pub(super) fn initialise(
     path: &Path,
     sequence: u64,
     bytes: u64,
+    fill: Fill,
     go_on: &mut dyn FnMut() -> bool,
 ) -> io::Result<SegmentHeader> {
     let file = OpenOptions::new()
@@ -247,12 +299,16 @@ pub(super) fn initialise(
     let mut block = AlignedBuffer::new();
     header.encode(&mut block);
     file.write_all_at(&block, 0)?;
-    fill_zeros(
-        &file,
-        held.max(SEGMENT_HEADER_BYTES),
-        bytes.max(SEGMENT_HEADER_BYTES),
-        go_on,
-    )?;
+    // SAFETY: the call takes no pointers, and `file` is open.
+    let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
+    // If that fails for want of space, so will the zeros.
+    if fill == Fill::Zeros || !reserve() {
+        let (start, end) = (
+            held.max(SEGMENT_HEADER_BYTES),
+            bytes.max(SEGMENT_HEADER_BYTES),
+        );
+        fill_zeros(&file, start, end, go_on)?;
+    }
     file.sync_all()?;
     Ok(header)
 }

@@ -118,17 +118,24 @@ pub(super) fn record_bytes(payload: usize) -> usize {
 }
 
 /// Writes one frame into a buffer: records first, then `finish`.
-pub(super) struct FrameEncoder<'a> {
-    buffer: &'a mut AlignedBuffer,
+pub(super) struct FrameEncoder<'b, 'a> {
+    buffer: &'b mut AlignedBuffer,
     seed: Seed,
     offset: u64,
     count: u32,
     records: Hasher,
+    /// Payloads from this length on are not copied.
+    spliced_bytes_min: usize,
+    splices: Vec<Splice<'a>>,
+    spliced_bytes: usize,
 }
 
-impl<'a> FrameEncoder<'a> {
+/// Bytes of a frame that are not in its buffer, with the position there at which they belong.
+pub(super) type Splice<'a> = (usize, &'a [u8]);
+
+impl<'b, 'a> FrameEncoder<'b, 'a> {
     /// Begins a frame that will lie at `offset` of its segment. Clears `buffer`.
-    pub(super) fn new(buffer: &'a mut AlignedBuffer, seed: Seed, offset: u64) -> Self {
+    pub(super) fn new(buffer: &'b mut AlignedBuffer, seed: Seed, offset: u64) -> Self {
         buffer.clear();
         buffer.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
         FrameEncoder {
@@ -137,11 +144,22 @@ impl<'a> FrameEncoder<'a> {
             offset,
             count: 0,
             records: seed.hasher(),
+            spliced_bytes_min: usize::MAX,
+            splices: Vec::new(),
+            spliced_bytes: 0,
+        }
+    }
+
+    /// Leaves payloads of at least `bytes` where they are, for a vectored write.
+    pub(super) fn splicing(self, bytes: usize) -> Self {
+        FrameEncoder {
+            spliced_bytes_min: bytes,
+            ..self
         }
     }
 
     /// Adds a change, and gives its offset in the segment.
-    pub(super) fn push(&mut self, change: Change<'_>) -> u64 {
+    pub(super) fn push(&mut self, change: Change<'a>) -> u64 {
         let purge_payload;
         let (tag, kind, position, payload): (u8, u8, Position, &[u8]) = match change {
             Change::Record {
@@ -168,20 +186,31 @@ impl<'a> FrameEncoder<'a> {
         header[24..32].copy_from_slice(&position.index.to_le_bytes());
         header[32] = tag;
         header[33] = kind;
+        let offset = self.offset + (start + self.spliced_bytes) as u64;
         self.buffer.extend_from_slice(&header);
-        self.buffer.extend_from_slice(payload);
+        // A multiple of the alignment, so that the buffer pads as the frame does.
+        let spliced = match change {
+            Change::Record { payload, .. } if payload.len() >= self.spliced_bytes_min => {
+                let spliced = &payload[..payload.len() - payload.len() % ALIGNMENT_BYTES];
+                self.splices.push((self.buffer.len(), spliced));
+                self.spliced_bytes += spliced.len();
+                spliced
+            }
+            _ => &[],
+        };
+        self.buffer.extend_from_slice(&payload[spliced.len()..]);
         self.buffer.pad_to(ALIGNMENT_BYTES);
         let record = &mut self.buffer.as_mut_slice()[start..];
-        let checksum = record_checksum(self.seed, record);
+        let checksum = spliced_checksum(self.seed, record, spliced);
         record[36..40].copy_from_slice(&checksum.to_le_bytes());
         self.records.update(&record[..RECORD_HEADER_BYTES]);
         self.count += 1;
-        self.offset + start as u64
+        offset
     }
 
-    /// Fills in the frame's header; the buffer then holds the whole frame.
-    pub(super) fn finish(self, sequence: u64, watermark: u64) {
-        let payload = (self.buffer.len() - FRAME_HEADER_BYTES) as u64;
+    /// Fills in the frame's header; the buffer then holds the whole frame, but for the splices that are returned.
+    pub(super) fn finish(self, sequence: u64, watermark: u64) -> Vec<Splice<'a>> {
+        let payload = (self.buffer.len() + self.spliced_bytes - FRAME_HEADER_BYTES) as u64;
         let records = self.records.finalize();
         let header = &mut self.buffer.as_mut_slice()[..FRAME_HEADER_BYTES];
         header[..4].copy_from_slice(&FRAME_MAGIC);
@@ -193,6 +222,7 @@ impl<'a> FrameEncoder<'a> {
         header[36..40].copy_from_slice(&records.to_le_bytes());
         let checksum = header_checksum(self.seed, self.offset, header);
         header[40..44].copy_from_slice(&checksum.to_le_bytes());
+        self.splices
     }
 }
 
@@ -307,8 +337,14 @@ pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usi
 
 /// Covers a record but for the checksum's own four bytes.
 fn record_checksum(seed: Seed, record: &[u8]) -> u32 {
+    spliced_checksum(seed, record, &[])
+}
+
+/// Of a record whose payload begins with `spliced`, which is not in it.
+fn spliced_checksum(seed: Seed, record: &[u8], spliced: &[u8]) -> u32 {
     let mut hasher = seed.hasher();
     hasher.update(&record[..36]);
+    hasher.update(spliced);
     hasher.update(&record[40..]);
     hasher.finalize()
 }

@@ -2,8 +2,8 @@
 //!
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without a gap, of [`Options::segment_bytes`] each
-//! (a single frame larger than that makes its segment longer). They are filled with zeros ahead of
-//! use by a thread of their own (`preallocator`) and, once purged, renamed to `.spare` and reused.
+//! (a single frame larger than that makes its segment longer). They are allocated, or filled with zeros,
+//! ahead of use by a thread of their own (`preallocator`) and, once purged, renamed to `.spare` and reused.
 //! `mark` beside them tells the boot and the last stop.
 //!
 //! # Bytes (format version 1; all numbers little-endian)
@@ -135,7 +135,9 @@ impl SegmentLog {
         settle(&mut recovered, &mut workshop).map_err(writing)?;
         let is_new = recovered.segments.is_empty();
         if is_new {
-            let first = workshop.prepare(1, &mut || true).map_err(writing)?;
+            let first = workshop
+                .prepare(1, file::Fill::Zeros, &mut || true)
+                .map_err(writing)?;
             recovered.segments.push_back(first);
             recovered.offset = format::SEGMENT_HEADER_BYTES;
         }

@@ -17,7 +17,7 @@ use crate::log::directory;
 use crate::log::fault::{self, Access, Faults};
 use crate::rt;
 
-use super::file::{self, SegmentFile};
+use super::file::{self, Fill, SegmentFile};
 
 /// Jobs that wait for the thread: one segment being made ready and a few purges, each awaited.
 const JOBS_MAX: usize = 64;
@@ -25,6 +25,7 @@ const JOBS_MAX: usize = 64;
 enum Job {
     Prepare {
         sequence: u64,
+        fill: Fill,
         reply: oneshot::Sender<io::Result<Arc<SegmentFile>>>,
     },
     Retire {
@@ -47,6 +48,7 @@ impl SegmentPool {
     pub(super) fn prepare(
         &mut self,
         sequence: u64,
+        fill: Fill,
         go_on: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
         fault::check(&self.faults, Access::Prepare)?;
@@ -55,7 +57,7 @@ impl SegmentPool {
         }
         let fresh = file::spare_path(&self.directory, sequence);
         let spare = self.spares.pop_front().unwrap_or_else(|| fresh.clone());
-        let header = match file::initialise(&spare, sequence, self.segment_bytes, go_on) {
+        let header = match file::initialise(&spare, sequence, self.segment_bytes, fill, go_on) {
             Ok(header) => header,
             Err(error) => {
                 // A half-filled file would keep the disk full; an old spare is worth keeping.
@@ -122,9 +124,17 @@ impl Preallocator {
     }
 
     /// Asks for the segment `sequence`.
-    pub(super) fn prepare(&self, sequence: u64) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
+    pub(super) fn prepare(
+        &self,
+        sequence: u64,
+        fill: Fill,
+    ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
         let (reply, answer) = oneshot::channel();
-        self.send(Job::Prepare { sequence, reply });
+        self.send(Job::Prepare {
+            sequence,
+            fill,
+            reply,
+        });
         answer
     }
 
@@ -158,8 +168,13 @@ fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool)
     while let Ok(job) = inbox.recv() {
         // An answer that nobody waits for any more is fine: the log is being dropped.
         match job {
-            Job::Prepare { sequence, reply } => {
-                let result = workshop.prepare(sequence, &mut || !stopping.load(Ordering::Relaxed));
+            Job::Prepare {
+                sequence,
+                fill,
+                reply,
+            } => {
+                let result =
+                    workshop.prepare(sequence, fill, &mut || !stopping.load(Ordering::Relaxed));
                 let _ = reply.send(result);
             }
             Job::Retire { segments, reply } => {

@@ -13,8 +13,8 @@ use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 use super::super::fault::{self, Access, Faults, Poison};
 use super::super::memory::{MaxByIndex, Memory};
 use super::super::{Done, Options, Position, Record};
-use super::file::SegmentFile;
-use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES};
+use super::file::{Fill, SegmentFile};
+use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES, Splice};
 use super::index::{Index, OFFSET_MAX};
 use super::preallocator::Preallocator;
 use super::recovery::Recovered;
@@ -77,6 +77,8 @@ pub(super) struct State {
     offset: u64,
     ready: Option<Arc<SegmentFile>>,
     preparing: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
+    /// Durable frames in the last segment.
+    durable_frames: u64,
     /// Segments with frames that were written and not synced, oldest first.
     unsynced: Vec<Arc<SegmentFile>>,
 
@@ -132,6 +134,7 @@ impl State {
             offset,
             ready,
             preparing: None,
+            durable_frames: 0,
             unsynced: Vec::new(),
             frame_next,
             frame_synced: frame_next - 1,
@@ -259,15 +262,20 @@ impl State {
     fn write_records_plain(&mut self, records: &[Record]) -> io::Result<()> {
         self.mark.relax()?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        self.encode_records(&mut buffer, records);
-        let result = self.put_buffered(&buffer);
+        let splices = self.encode_records(&mut buffer, records);
+        let result = self.put_buffered(&buffer, &splices);
         self.buffer = buffer;
         result
     }
 
-    fn encode_records(&mut self, buffer: &mut AlignedBuffer, records: &[Record]) {
+    fn encode_records<'r>(
+        &mut self,
+        buffer: &mut AlignedBuffer,
+        records: &'r [Record],
+    ) -> Vec<Splice<'r>> {
         let tail = self.tail().clone();
-        let mut encoder = FrameEncoder::new(buffer, tail.seed, self.offset);
+        let mut encoder =
+            FrameEncoder::new(buffer, tail.seed, self.offset).splicing(limits::SHARED_BYTES_MIN);
         for record in records {
             push(
                 &mut encoder,
@@ -276,7 +284,7 @@ impl State {
                 format::change_of(record),
             );
         }
-        encoder.finish(self.frame_next, self.frame_synced);
+        encoder.finish(self.frame_next, self.frame_synced)
     }
 
     /// Encodes a turn as the next frame and takes it into the index. The buffer must have come
@@ -326,10 +334,10 @@ impl State {
     }
 
     /// Writes an encoded frame through the page cache, at the offset it was encoded for.
-    pub(super) fn put_buffered(&mut self, frame: &[u8]) -> io::Result<()> {
+    pub(super) fn put_buffered(&mut self, frame: &[u8], splices: &[Splice<'_>]) -> io::Result<()> {
         fault::check(&self.faults, Access::Write)?;
-        self.tail().write_at(frame, self.offset)?;
-        self.advance(frame.len() as u64);
+        let bytes = self.tail().write_spliced_at(frame, splices, self.offset)?;
+        self.advance(bytes);
         self.note_unsynced();
         Ok(())
     }
@@ -382,6 +390,7 @@ impl State {
 
     /// Everything up to the frame just written is on disk, purges included.
     pub(super) fn finish_durable(&mut self) {
+        self.durable_frames += 1;
         self.finish_sync(self.point());
         if let Some(oldest) = self.purge_written.take() {
             self.purge_durable = oldest;
@@ -468,7 +477,16 @@ impl State {
         }
         let half = SEGMENT_HEADER_BYTES + self.tail().capacity() / 2;
         if self.ready.is_none() && self.preparing.is_none() && self.offset > half {
-            self.preparing = Some(preallocator.prepare(self.tail().sequence + 1));
+            self.preparing = Some(preallocator.prepare(self.tail().sequence + 1, self.fill()));
+        }
+    }
+
+    /// How the next segment is made, going by the last one's frames. Zeros double the bytes that the disk takes, and
+    /// save a journal commit for each durable frame.
+    fn fill(&self) -> Fill {
+        match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.offset {
+            true => Fill::Zeros,
+            false => Fill::Reserved,
         }
     }
 
@@ -480,7 +498,7 @@ impl State {
         let next = self.tail().sequence + 1;
         self.preparing
             .take()
-            .unwrap_or_else(|| preallocator.prepare(next))
+            .unwrap_or_else(|| preallocator.prepare(next, self.fill()))
     }
 
     pub(super) fn set_ready(&mut self, segment: Arc<SegmentFile>) {
@@ -498,6 +516,7 @@ impl State {
             "segments follow each other"
         );
         self.segments.push_back(next);
+        self.durable_frames = 0;
         self.offset = SEGMENT_HEADER_BYTES;
         true
     }
@@ -517,7 +536,12 @@ impl State {
 
 /// Puts a change into the frame and the index. The order of appends was checked when they came,
 /// so the index cannot refuse.
-fn push(encoder: &mut FrameEncoder<'_>, index: &mut Index, sequence: u64, change: Change<'_>) {
+fn push<'a>(
+    encoder: &mut FrameEncoder<'_, 'a>,
+    index: &mut Index,
+    sequence: u64,
+    change: Change<'a>,
+) {
     let offset = encoder.push(change);
     if let Err(expected) = index.apply(&change, sequence, offset) {
         panic!("a record was written where index {expected} should be");

@@ -164,7 +164,7 @@ impl Shared {
     async fn put_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
         if !large {
             let mut state = self.state.borrow_mut();
-            let result = state.put_buffered(&buffer);
+            let result = state.put_buffered(&buffer, &[]);
             state.return_buffer(buffer);
             return result;
         }
