@@ -20,6 +20,13 @@ use super::store::Store;
 /// Entries between two calls of a load's `progress`, of one thread.
 const PROGRESS_ENTRIES: u64 = 65_536;
 
+/// Whether a shard gets the entries first, or the other records, which have the number of entries of each database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    EntriesFirst,
+    CountsFirst,
+}
+
 /// What all threads of a load share.
 struct Load<'l> {
     checkpoint_db: &'l CheckpointDb,
@@ -28,6 +35,7 @@ struct Load<'l> {
     images: &'l [Keyspace],
     floors: Floors,
     shards: usize,
+    order: Order,
     next_shard: AtomicUsize,
     entries: AtomicU64,
     /// Set when a thread failed: the others need not go on.
@@ -39,7 +47,7 @@ impl Store {
     /// Reads the newest checkpoint, `None` when there is none, for a node of `shards` shards.
     ///
     /// `sink(shard)` makes what takes that shard's chunks, in which every entry of the image comes
-    /// once; it is called on a thread of the load, and may block there to hold the load back.
+    /// once, after all other records; it is called on a thread of the load, and may block there to hold the load back.
     /// `progress(entries so far, of how many)` is called now and then, from any of the threads.
     /// Blocks until all is read.
     ///
@@ -58,7 +66,8 @@ impl Store {
         let Some((meta, images)) = self.checkpoint_db().images()? else {
             return Ok(None);
         };
-        read(self.checkpoint_db(), &meta, &images, shards, sink, progress)?;
+        let to = (shards, Order::CountsFirst);
+        read_in(self.checkpoint_db(), &meta, &images, to, sink, progress)?;
         Ok(Some(meta))
     }
 }
@@ -75,12 +84,34 @@ pub(super) fn read<S>(
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
+    read_in(
+        checkpoint_db,
+        meta,
+        images,
+        (shards, Order::EntriesFirst),
+        sink,
+        progress,
+    )
+}
+
+fn read_in<S>(
+    checkpoint_db: &CheckpointDb,
+    meta: &CheckpointMeta,
+    images: &[Keyspace],
+    (shards, order): (usize, Order),
+    sink: impl Fn(usize) -> S + Sync,
+    progress: impl Fn(u64, u64) + Sync,
+) -> Result<(), Fatal>
+where
+    S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+{
     let load = Load {
         checkpoint_db,
         meta,
         images,
         floors: Floors::new(&meta.layers),
         shards,
+        order,
         next_shard: AtomicUsize::new(0),
         entries: AtomicU64::new(0),
         failed: AtomicBool::new(false),
@@ -143,7 +174,11 @@ impl Load<'_> {
         let mut tallies = vec![Tally::default(); layers.len()];
         let mut chunk = Vec::new();
         let slots = slots_of(shard, self.shards);
-        for slots in [slots, OTHER_SLOT..OTHER_SLOT + 1] {
+        let mut ranges = [slots, OTHER_SLOT..OTHER_SLOT + 1];
+        if self.order == Order::CountsFirst {
+            ranges.reverse();
+        }
+        for slots in ranges {
             let is_other = slots.start == OTHER_SLOT;
             let fault = |fault| self.fault(fault);
             let mut rows = Merge::new(layers, self.images, &self.floors, slots).map_err(fault)?;
@@ -155,7 +190,9 @@ impl Load<'_> {
                 }
                 begin_chunk(&mut chunk);
                 let read = reader.read(&row.key, &row.value, |record, bytes| {
-                    if self.wants(shard, &record) {
+                    let is_stale =
+                        matches!(&record, Record::Entry(entry) if rows.supersedes(&row, entry.key));
+                    if !is_stale && self.wants(shard, &record) {
                         chunk.extend_from_slice(bytes);
                     }
                 });

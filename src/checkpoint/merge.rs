@@ -1,8 +1,8 @@
 //! The rows of all layers of an image, merged: of each key the newest.
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::collections::{BinaryHeap, HashSet};
 use std::ops::Range;
 
 use fjall::{Keyspace, UserKey, UserValue};
@@ -12,7 +12,9 @@ use crate::slot::SLOTS;
 use crate::value::ImageError;
 
 use super::meta::Layer;
-use super::row::{OTHER_SLOT, REMOVED_SLOT, REMOVED_STEM_BYTES, Tally, check};
+use super::row::{
+    GROUP_BYTES, OTHER_SLOT, REMOVED_SLOT, REMOVED_STEM_BYTES, Tally, check, entry_name, is_pack,
+};
 
 /// From which layer on rows count, by slot and database.
 pub(super) struct Floors(Vec<[u8; DATABASES]>);
@@ -88,6 +90,8 @@ pub(super) struct Merge<'l> {
     /// The source with the lowest key on top, of equal ones the newest.
     sources: BinaryHeap<Source>,
     last: Option<(UserKey, usize)>,
+    /// The keys that layers set or remove in the last row's slot and database. Packs come after them.
+    superseded: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
     /// Of every row that was read, by layer.
     pub tallies: Vec<Tally>,
 }
@@ -104,6 +108,7 @@ impl<'l> Merge<'l> {
             floors,
             sources: BinaryHeap::new(),
             last: None,
+            superseded: HashSet::default(),
             tallies: vec![Tally::default(); layers.len()],
         };
         let [first, end] = [slots.start, slots.end].map(u16::to_be_bytes);
@@ -159,12 +164,25 @@ impl<'l> Merge<'l> {
             if last.is_some_and(|(key, stem_bytes)| key[*stem_bytes..] == *merged) {
                 continue;
             }
+            let group = last.and_then(|(key, stem_bytes)| key[*stem_bytes..].get(..GROUP_BYTES));
+            if !self.superseded.is_empty() && group != merged.get(..GROUP_BYTES) {
+                self.superseded = HashSet::default();
+            }
+            if layer > 0 {
+                self.superseded.extend(entry_name(merged).map(Box::from));
+            }
             self.last = Some((key.clone(), stem_bytes));
             if stem_bytes == 0 && self.floors.admit(layer, merged) {
                 return Ok(Some(Row { key, value, layer }));
             }
         }
         Ok(None)
+    }
+
+    /// Whether a layer has set or removed `key`, which is in the `row` that came last.
+    #[inline]
+    pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
+        !self.superseded.is_empty() && is_pack(&row.key) && self.superseded.contains(key)
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     let written = copy(
         dir,
         &open(&source)?,
-        RunWriter::new(&image, generation),
+        RunWriter::new(&image, generation, false),
         digest,
     )?;
     failpoint("image-written");

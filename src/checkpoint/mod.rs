@@ -16,7 +16,7 @@
 //! Who reads an image merges the layers (`merge.rs`): of each key the newest row counts. What may differ
 //! from shard to shard, and from database to database, is whether older layers count there at all.
 //!
-//! Rows are in the order of slots, each entry in a row of its own, so that a node with any number of
+//! Rows are in the order of slots, each with entries of one slot, so that a node with any number of
 //! shards, or a follower that takes over a range of slots, reads what it needs side by side.
 //!
 //! A checkpoint also comes from another node: an [`Export`] there, piece by piece (`piece.rs`), into

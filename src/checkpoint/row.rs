@@ -8,10 +8,14 @@
 //! | .. | form 0, an entry: its name |
 //! | 8, 4 | form 1, part of a long record: number of the record, number of the part, both big-endian |
 //! | 8 | form 2, a record that is no entry: its number, big-endian |
+//! | 8 | form 3, a pack: its number, big-endian |
 //!
 //! The row of a removed key has behind its slot the number of a run, 2 bytes, and then what the row of
 //! its entry would have. Runs overlap, and may name a key that the same layer has an entry of: that one
 //! counts.
+//!
+//! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
+//! row. Only a base has packs, from cluster version 2 on. A layer's row of the same key supersedes a packed entry.
 //!
 //! An entry's name is its key. Where that is too long for a row, it is the front of it and the SHA-256
 //! of the whole. Numbers are unique in a directory.
@@ -46,6 +50,10 @@ const KEY_BYTES_MAX: usize = 60_000;
 const ENTRY: u8 = 0;
 const PART: u8 = 1;
 const OTHER: u8 = 2;
+const PACK: u8 = 3;
+
+/// Bytes of a row's slot and database.
+pub(super) const GROUP_BYTES: usize = 3;
 
 /// Stands where a record's kind would: the record is elsewhere.
 const LONG: u8 = 0;
@@ -68,7 +76,7 @@ impl Place {
         Place { head, length: 4 }
     }
 
-    fn numbered(mut self, number: u64) -> Place {
+    pub fn numbered(mut self, number: u64) -> Place {
         self.head[4..].copy_from_slice(&number.to_be_bytes());
         self.length = 12;
         self
@@ -77,6 +85,11 @@ impl Place {
     /// Of an entry. Its name follows.
     pub fn of_entry(db: u8, key: &[u8]) -> Place {
         Place::new(slot_of(key), db, ENTRY)
+    }
+
+    /// Of an entry that goes into a pack, whose number follows.
+    pub fn of_packed(db: u8, key: &[u8]) -> Place {
+        Place::new(slot_of(key), db, PACK)
     }
 
     /// Of an entry's record that is too long for one row. The numbers of its parts follow.
@@ -109,6 +122,15 @@ pub(super) fn long_name(key: &[u8]) -> Option<Vec<u8>> {
         .get(..KEY_BYTES_MAX)
         .filter(|_| key.len() > KEY_BYTES_MAX)?;
     Some([front, Sha256::digest(key).as_slice()].concat())
+}
+
+/// The name in the key of an entry's row; `None` for another row.
+pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
+    key.get(GROUP_BYTES..)?.strip_prefix(&[ENTRY])
+}
+
+pub(super) fn is_pack(key: &[u8]) -> bool {
+    key.get(GROUP_BYTES) == Some(&PACK)
 }
 
 /// Whether a record has to be in parts.
@@ -247,7 +269,7 @@ impl RowReader {
         &mut self,
         key: &[u8],
         value: &[u8],
-        emit: impl FnOnce(Record<'_>, &[u8]),
+        mut emit: impl FnMut(Record<'_>, &[u8]),
     ) -> Result<(), ImageError> {
         let content = value.get(CHECKSUM_BYTES..).unwrap_or_default();
         let (head, name) = key
@@ -255,6 +277,17 @@ impl RowReader {
             .ok_or(ImageError("key too short"))?;
         if head[3] == PART {
             return self.read_part(name, content, emit);
+        }
+        if head[3] == PACK {
+            let mut rest = content;
+            while !rest.is_empty() {
+                let (record @ Record::Entry(_), length) = read_record(rest)? else {
+                    return Err(ImageError("a pack with another record than an entry"));
+                };
+                emit(record, &rest[..length]);
+                rest = &rest[length..];
+            }
+            return Ok(());
         }
         if let Some((&LONG, number)) = content.split_first() {
             let number = number.try_into().map_err(|_| ImageError("too short"))?;

@@ -8,7 +8,10 @@ use std::io;
 
 use fjall::Keyspace;
 
-use crate::limits::{CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART};
+use crate::limits::{
+    CHECKPOINT_PACK_BYTES, CHECKPOINT_PACKED_BYTES_MAX, CHECKPOINT_RUN_BYTES_MAX,
+    CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART,
+};
 use crate::rt::memory;
 use crate::value::chunk::{ChunkReader, ENTRY_KEY_AT, REMOVED_KEY_AT, Record, read_record};
 use crate::value::{Digest, ImageError};
@@ -30,6 +33,8 @@ pub(super) struct RunWriter<'d> {
     digest: Digest,
     /// Entries that the shards said there are.
     announced: u64,
+    /// Short entries go into packs.
+    packs: bool,
 }
 
 /// What was written.
@@ -65,6 +70,8 @@ enum Content {
     /// The number of a record in parts.
     Reference(u64),
     Removed,
+    /// A record in the pack of its neighbours.
+    Packed(Span),
 }
 
 /// Bytes of one of a run's chunks: of what fits into a row.
@@ -79,7 +86,7 @@ const _: () = assert!(size_of::<Item>() <= 56);
 
 impl<'d> RunWriter<'d> {
     /// Begins an empty image, or a layer, of this generation.
-    pub fn new(image: &'d Keyspace, generation: u64) -> Self {
+    pub fn new(image: &'d Keyspace, generation: u64, packs: bool) -> Self {
         let run_bytes = (memory::in_use() / CHECKPOINT_RUN_PART) as usize;
         RunWriter {
             image,
@@ -93,6 +100,7 @@ impl<'d> RunWriter<'d> {
             number: generation << 32,
             digest: Digest::default(),
             announced: 0,
+            packs,
         }
     }
 
@@ -108,6 +116,14 @@ impl<'d> RunWriter<'d> {
         while let Some((record, bytes)) = reader.next_record().map_err(bad_chunk)? {
             record_span.bytes = bytes.len() as u32;
             match record {
+                Record::Entry(entry)
+                    if self.packs && bytes.len() <= CHECKPOINT_PACKED_BYTES_MAX =>
+                {
+                    self.digest += entry.digest();
+                    let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
+                    let place = Place::of_packed(entry.db, entry.key);
+                    self.run.add(place, name, Content::Packed(record_span));
+                }
                 Record::Entry(entry) => {
                     self.digest += entry.digest();
                     let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
@@ -192,7 +208,8 @@ impl<'d> RunWriter<'d> {
         });
         let mut tables = self.image.start_ingestion().map_err(io_error)?;
         let mut before: Option<&Item> = None;
-        for item in &run.items {
+        let mut pack = Vec::new();
+        for (at, item) in run.items.iter().enumerate() {
             let name = item.name.of(&chunks);
             let is_twice = before.is_some_and(|before| {
                 before.place == item.place && before.name.of(&chunks) == name
@@ -210,6 +227,21 @@ impl<'d> RunWriter<'d> {
                 Content::Record(record) => {
                     let record = record.of(&chunks);
                     self.rows.record(&item.place, name, record, emit)
+                }
+                Content::Packed(record) => {
+                    pack.extend_from_slice(record.of(&chunks));
+                    let next = run.items.get(at + 1);
+                    if pack.len() < CHECKPOINT_PACK_BYTES
+                        && next.is_some_and(|next| next.place == item.place)
+                    {
+                        continue;
+                    }
+                    self.number += 1;
+                    let written =
+                        self.rows
+                            .record(&item.place.numbered(self.number), &[], &pack, emit);
+                    pack.clear();
+                    written
                 }
                 Content::Reference(number) => self.rows.reference(&item.place, name, number, emit),
                 Content::Parts(begin) => {

@@ -245,6 +245,9 @@ impl Store {
         Ok(Some(meta))
     }
 
+    /// The model has no rows.
+    pub fn allow_packs(&self) {}
+
     /// # Errors
     /// `WouldBlock` while another is being written.
     pub fn begin(&self, origin: Origin) -> io::Result<Writer> {

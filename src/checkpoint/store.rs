@@ -30,12 +30,14 @@ pub struct Store {
     busy: Arc<Busy>,
     /// The checkpoint that is being written, if one is.
     current: Mutex<Weak<Queue>>,
+    packs: AtomicBool,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Job {
     origin: Origin,
     received: bool,
+    packs: bool,
     queue: Arc<Queue>,
 }
 
@@ -77,8 +79,14 @@ impl Store {
             jobs: Some(jobs),
             busy,
             current: Mutex::default(),
+            packs: AtomicBool::new(false),
             thread: Some(thread),
         })
+    }
+
+    /// Lets bases from now on have packs (`row.rs`), which a release of cluster version 1 cannot read.
+    pub fn allow_packs(&self) {
+        self.packs.store(true, Ordering::Relaxed);
     }
 
     /// Begins a checkpoint of the state at `origin`. Does not block.
@@ -103,6 +111,7 @@ impl Store {
         let job = Job {
             origin,
             received,
+            packs: queue.since().is_none() && self.packs.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
         // The thread clears `busy` only when it is about to wait for the next job: there is room.
@@ -212,7 +221,7 @@ impl Drop for Ending<'_> {
 /// One checkpoint, from its first chunk to its place in the manifest.
 fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
     let (database, image) = checkpoint_db.create_image(generation)?;
-    let mut run_writer = RunWriter::new(&image, generation);
+    let mut run_writer = RunWriter::new(&image, generation, job.packs);
     let outcome = loop {
         match job.queue.take() {
             Work::Chunk(chunk) => run_writer.chunk(chunk)?,

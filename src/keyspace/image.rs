@@ -1,12 +1,12 @@
 //! A keyspace to chunks, at one position of the log and in slices; and from chunks.
 
 use crate::limits::DATABASES;
-use crate::value::chunk::{self, ChunkReader, Record};
+use crate::value::chunk::{self, ChunkReader, EntryImage, Record};
 use crate::value::{ImageError, ImageReader, Value};
 
-use super::Keyspace;
 use super::database::Database;
 use super::entry::{Entry, Marks};
+use super::{AHEAD, Keyspace};
 
 /// What a slice of a capture came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,26 +79,20 @@ impl Keyspace {
     /// Answers with the catalog's image, where the chunk has it.
     ///
     /// # Errors
-    /// When the bytes are no chunk; records before the bad one were added.
+    /// When the bytes are no chunk; some records before the bad one were added.
     pub fn install_chunk<'c>(&mut self, bytes: &'c [u8]) -> Result<Option<&'c [u8]>, ImageError> {
         let mut reader = ChunkReader::new(bytes)?;
-        let mut catalog = None;
+        // Entries whose buckets are being prefetched.
+        let (mut catalog, mut waiting) = (None, Vec::with_capacity(AHEAD));
         while let Some((record, _)) = reader.next_record()? {
             match record {
                 Record::Entry(image) => {
-                    let mut reader = ImageReader::new(image.value);
-                    let value = Value::read_image(&mut reader)?;
-                    if !reader.rest().is_empty() {
-                        return Err(ImageError("trailing bytes after a value"));
+                    let (db, entry) = (database_of(image.db)?, entry_of(&image)?);
+                    self.databases[db].prefetch_bucket(image.key);
+                    waiting.push((db, entry));
+                    if waiting.len() == AHEAD {
+                        self.put_entries(&mut waiting);
                     }
-                    let marks = Marks {
-                        version: image.version,
-                        expires_at_ms: image.expires_at_ms,
-                        clock: None,
-                    };
-                    let entry = Entry::new(image.key, value, marks);
-                    let db = database_of(image.db)?;
-                    self.databases[db].put_entry(entry);
                 }
                 Record::Tombstones(tombs) => {
                     let db = database_of(tombs.db)?;
@@ -118,7 +112,43 @@ impl Keyspace {
                 }
             }
         }
+        self.put_entries(&mut waiting);
         Ok(catalog)
+    }
+
+    /// Prepares an empty database for about so many keys. To be followed by [`Keyspace::shrink_to_fit`].
+    pub fn reserve(&mut self, db: usize, keys: usize) {
+        self.databases[db].table.reserve(keys);
+    }
+
+    /// Gives back what was reserved for keys that did not come.
+    pub fn shrink_to_fit(&mut self) {
+        self.databases
+            .iter_mut()
+            .for_each(|database| database.table.shrink_to_fit());
+    }
+
+    fn put_entries(&mut self, entries: &mut Vec<(usize, Entry)>) {
+        for (db, entry) in entries.drain(..) {
+            self.databases[db].put_entry(entry);
+        }
+    }
+}
+
+fn entry_of(image: &EntryImage<'_>) -> Result<Entry, ImageError> {
+    let marks = Marks {
+        version: image.version,
+        expires_at_ms: image.expires_at_ms,
+        clock: None,
+    };
+    if let Some(bytes) = Value::string_of_image(image.value) {
+        return Ok(Entry::of_string(image.key, bytes, marks));
+    }
+    let mut reader = ImageReader::new(image.value);
+    let value = Value::read_image(&mut reader)?;
+    match reader.rest().is_empty() {
+        true => Ok(Entry::new(image.key, value, marks)),
+        false => Err(ImageError("trailing bytes after a value")),
     }
 }
 

@@ -3,15 +3,55 @@
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
+use crate::limits::DATABASES;
 use crate::resp::{Args, Reply};
+use crate::value::chunk::{ChunkReader, Record};
 
 use super::worker::Shard;
+
+/// Adds the numbers of keys that a chunk announces before its first entry. Returns whether it has an entry.
+fn add_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
+    // Damage is reported when the chunk is installed.
+    let Ok(mut reader) = ChunkReader::new(chunk) else {
+        return false;
+    };
+    while let Ok(Some((record, _))) = reader.next_record() {
+        match record {
+            Record::Entry(_) => return true,
+            Record::Database { db, entries, .. } if usize::from(db) < DATABASES => {
+                counts[usize::from(db)] += entries as usize;
+            }
+            _ => {}
+        }
+    }
+    false
+}
 
 impl Shard {
     /// The catalog as it is here. Another one after each change.
     #[inline]
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
+    }
+
+    /// Takes in this shard's whole part of a checkpoint. If the counts of the databases come before the entries, the
+    /// tables get their size at once.
+    ///
+    /// # Errors
+    /// As [`Shard::install_chunk`].
+    pub fn install_all(&mut self, chunks: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
+        let mut counts = Some([0; DATABASES]);
+        for chunk in chunks {
+            if let Some(counts) = counts.take_if(|counts| add_counts(&chunk, counts)) {
+                for (db, keys) in counts.into_iter().enumerate() {
+                    self.keyspace.reserve(db, keys / self.shards);
+                }
+            }
+            self.install_chunk(&chunk)?;
+        }
+        // Hash tags may have put most keys on other shards.
+        self.keyspace.shrink_to_fit();
+        Ok(())
     }
 
     /// Takes in a chunk of a checkpoint: keys, and the catalog where it is in there.

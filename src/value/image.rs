@@ -91,6 +91,13 @@ impl Value {
         self.view().write_image(out);
     }
 
+    /// The bytes of a string, if `image` is exactly that of one.
+    #[inline]
+    pub fn string_of_image(image: &[u8]) -> Option<&[u8]> {
+        let mut reader = ImageReader::new(image.strip_prefix(&[STRING])?);
+        reader.field().ok().filter(|_| reader.rest().is_empty())
+    }
+
     /// The value of an image, which may be followed by other bytes.
     ///
     /// # Errors

@@ -27,7 +27,7 @@ use crate::rt::memory::{ask, good_size};
 use super::entry::{Entry, EntryRef};
 use bucket::Bucket;
 use hash::KeyHasher;
-use segment::{Place, SPLIT_BUCKETS, Segment, each_hashed};
+use segment::{GROWN_BUCKETS, Place, SPLIT_BUCKETS, Segment, each_hashed};
 
 /// Two sibling segments become one when together they hold no more than this: half of what one of that
 /// size has places for, and less than half of what makes it split again.
@@ -85,6 +85,44 @@ impl Table {
     }
 
     /// Entries in the table.
+    /// Gives an empty table the segments that `entries` would lead to, so that adding them moves none.
+    pub fn reserve(&mut self, entries: usize) {
+        /// Entries that a segment of either size holds with few exceptions, on average.
+        const SPLIT_ENTRIES: usize = 1450;
+        const GROWN_ENTRIES: usize = 1950;
+        if !self.is_empty() || entries <= GROWN_ENTRIES {
+            return;
+        }
+        let count = entries.div_ceil(GROWN_ENTRIES).next_power_of_two();
+        let buckets = if entries / count <= SPLIT_ENTRIES {
+            SPLIT_BUCKETS
+        } else {
+            GROWN_BUCKETS
+        };
+        self.depth = count.ilog2() as u8;
+        self.directory = (0..count as u32).collect();
+        self.segments = (0..count)
+            .map(|_| Segment::new(self.depth, buckets))
+            .collect();
+        (self.free, self.deepest) = (Vec::new(), count);
+        self.bucket_bytes = self.segments.iter().map(Segment::bytes).sum();
+    }
+
+    /// Rebuilds a table for which far too much was reserved. O(entries).
+    pub fn shrink_to_fit(&mut self) {
+        if self.segments.len() < 2 || self.len / self.segments.len() > MERGE_ENTRIES_MAX / 2 {
+            return;
+        }
+        let (segments, hasher) = (std::mem::take(&mut self.segments), self.hasher.clone());
+        (self.directory, self.free) = Default::default();
+        (self.depth, self.deepest, self.bucket_bytes, self.len) = (0, 0, 0, 0);
+        for mut segment in segments {
+            each_hashed(segment.take_all(), &hasher, |hash, entry| {
+                self.insert_new(hash, entry)
+            });
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

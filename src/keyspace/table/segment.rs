@@ -14,7 +14,7 @@ pub const SPLIT_BUCKETS: usize = 192;
 
 /// Buckets above which a segment splits instead of growing: 16 KB. With a step between the two, the table
 /// is never less than half full.
-const GROWN_BUCKETS: usize = 256;
+pub const GROWN_BUCKETS: usize = 256;
 
 /// How far from its home an entry may lie. A segment in which one finds no place grows.
 const REACH: usize = 24;

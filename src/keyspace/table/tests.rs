@@ -178,3 +178,35 @@ fn keys_that_agree_neither_loop_nor_fill_the_directory() {
         table.bytes()
     );
 }
+
+#[test]
+fn a_reserved_table_works_as_any_other() {
+    for (reserved, count) in [
+        (10_000, 10_000),
+        (15_500, 15_500),
+        (5000, 30_000),
+        (100_000, 3000),
+        (100_000, 0),
+    ] {
+        let (mut table, mut grown) = (Table::new(1), Table::new(1));
+        table.reserve(reserved);
+        let keys: Vec<String> = (0..count).map(|number: usize| number.to_string()).collect();
+        for table in [&mut table, &mut grown] {
+            for key in keys.iter().map(String::as_bytes) {
+                table.insert_new(
+                    table.hash(key),
+                    Entry::of_string(key, b"v", Default::default()),
+                );
+            }
+        }
+        table.shrink_to_fit();
+        assert!(
+            table.len() == count && table.bucket_bytes <= 2 * grown.bucket_bytes,
+            "{reserved}, {count}"
+        );
+        for key in keys.iter().map(String::as_bytes) {
+            assert!(table.remove(table.hash(key), key).is_some());
+        }
+        assert!(table.is_empty());
+    }
+}

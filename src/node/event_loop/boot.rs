@@ -282,10 +282,8 @@ impl CoreStart {
             .shard_on(self.core)
             .map(|shard| Shard::new(shard, self.layout.shards, SEED));
         if let (Some(shard), Some(chunks)) = (&mut shard, &self.chunks) {
-            for chunk in chunks {
-                let installed = shard.install_chunk(&chunk);
-                installed.map_err(|why| Fatal::Setup(format!("the checkpoint: {why}")))?;
-            }
+            let installed = shard.install_all(chunks);
+            installed.map_err(|why| Fatal::Setup(format!("the checkpoint: {why}")))?;
             if let Some(index) = self.loaded_index.get() {
                 shard.loaded(*index);
             }

@@ -173,6 +173,9 @@ impl Raft {
             return;
         }
         tracing::info!("cluster version is {version}");
+        if version >= crate::catalog::version::SECOND {
+            self.state_machine.store.allow_packs();
+        }
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
         }

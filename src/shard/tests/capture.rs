@@ -31,10 +31,11 @@ fn digest_of(store: &Store, shards: usize) -> Digest {
     sum
 }
 
-fn capturing(writer: &Writer, index: u64) -> Arc<Delivery> {
+/// It shares the id of the delivery `before` it, so that the ids stay in order.
+fn capturing(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
-        id: 1 << 32,
-        index,
+        id: before.id,
+        index: before.index,
         now_ms: 0,
         seed: 0,
         payload: Default::default(),
@@ -48,14 +49,17 @@ fn capturing(writer: &Writer, index: u64) -> Arc<Delivery> {
 fn run_seed(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
+    if !seed.is_multiple_of(4) {
+        store.allow_packs();
+    }
     let mut author = Author::new(seed, shards);
     author.write_more(8);
     let expected = author.reference.keyspace().digest();
     author.write_more(12);
     let (mut script, reference, digest) = author.end();
     let writer = store.begin(Origin::default()).unwrap();
-    let index = script.deliveries[7].index;
-    script.deliveries.insert(8, capturing(&writer, index));
+    let capture = capturing(&writer, &script.deliveries[7]);
+    script.deliveries.insert(8, capture);
 
     run_as_one(seed, shards, &script, &reference, digest);
     block_on(writer.finish()).unwrap();
@@ -71,6 +75,9 @@ fn a_checkpoint_has_what_is_lent_meanwhile() {
 fn run_layers(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
+    if !seed.is_multiple_of(4) {
+        store.allow_packs();
+    }
     let mut author = Author::new(seed, shards);
     let mut expected = Vec::new();
     for _ in 0..5 {
@@ -89,7 +96,8 @@ fn run_layers(seed: u64, shards: usize) {
             ..Origin::default()
         };
         let writer = store.begin(origin).unwrap();
-        script.deliveries.push(capturing(&writer, index));
+        let capture = capturing(&writer, script.deliveries.last().unwrap());
+        script.deliveries.push(capture);
         node.run(&script);
         // One that comes to nothing has the next one tell all again.
         if seed.is_multiple_of(3) && number == 2 {
