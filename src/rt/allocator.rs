@@ -135,6 +135,13 @@ pub fn keep_up() {
     }
 }
 
+/// Gives back to the system what the calling thread keeps and does not use. For a core that has become idle.
+pub fn release() {
+    if let Some(upkeep) = UPKEEP.get() {
+        (upkeep.collect)(true);
+    }
+}
+
 /// Whether an allocation would be better elsewhere: its page is nearly free, and cannot be given back for its
 /// sake. O(1), with a cache miss or two.
 #[inline]

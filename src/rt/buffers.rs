@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
 
-/// Bytes of one receive buffer: a full pipeline of 64 small commands fits many times over.
-pub const BUFFER_BYTES: usize = 16 * 1024;
+/// Bytes of one receive buffer: a value of 32 KiB fits with its command. Not a power of two, so that the beginnings of
+/// the buffers, which small requests use, fall into different cache sets.
+pub const BUFFER_BYTES: usize = 32 * 1024 + 320;
 
 /// Receive buffers of a core: a power of two.
 pub const BUFFERS: u16 = 512;
@@ -87,6 +88,12 @@ impl Buffers {
             entry.set_bid(id);
         }
         self.tail = self.tail.wrapping_add(1);
+    }
+
+    /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread enters the ring.
+    pub fn release(&mut self) {
+        // SAFETY: the mapping is this one's own, and nobody has a reference into it while `self` is borrowed.
+        unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };
     }
 
     /// Makes what was recycled available to the kernel.

@@ -66,6 +66,22 @@ pub enum Completion {
     },
 }
 
+/// What the kernel reads during a vectored send, besides the bytes.
+pub struct Gather {
+    slices: Vec<libc::iovec>,
+    header: libc::msghdr,
+}
+
+impl Default for Gather {
+    fn default() -> Self {
+        Gather {
+            slices: Vec::new(),
+            // SAFETY: zeros are a header without an address and without data.
+            header: unsafe { std::mem::zeroed() },
+        }
+    }
+}
+
 const ACCEPT: u64 = 1 << 56;
 const RECEIVE: u64 = 2 << 56;
 const SEND: u64 = 3 << 56;
@@ -351,6 +367,44 @@ impl Ring {
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build();
         self.push(entry.user_data(SEND | token));
+    }
+
+    /// As [`Ring::send`], for the first 1024 of these slices.
+    ///
+    /// # Safety
+    /// The slices and `gather` must stay in place and unchanged until the send's completion was seen.
+    pub unsafe fn send_vectored<'s>(
+        &self,
+        socket: RawFd,
+        slices: impl Iterator<Item = &'s [u8]>,
+        gather: &mut Gather,
+        token: Token,
+    ) {
+        gather.slices.clear();
+        gather.slices.extend(
+            slices
+                .take(libc::UIO_MAXIOV as usize)
+                .map(|slice| libc::iovec {
+                    iov_base: slice.as_ptr().cast_mut().cast(),
+                    iov_len: slice.len(),
+                }),
+        );
+        gather.header.msg_iov = gather.slices.as_mut_ptr();
+        gather.header.msg_iovlen = gather.slices.len() as _;
+        let entry = opcode::SendMsg::new(Fd(socket), &raw const gather.header)
+            .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
+            .build();
+        self.push(entry.user_data(SEND | token));
+    }
+
+    /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that it
+    /// was given; if the ring holds further ones, nothing happens.
+    pub fn release_buffers(&self) {
+        let mut ring = self.0.ring.borrow_mut();
+        let is_drained = ring.completion().is_empty();
+        if is_drained && !ring.submission().cq_overflow() {
+            self.0.buffers.borrow_mut().release();
+        }
     }
 
     /// Ends the accept with `token`; it completes once more, with an error.

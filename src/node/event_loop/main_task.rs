@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use crate::limits::LEAVE_MS_MAX;
 use crate::node::core::engine::Engine;
-use crate::rt::{self, Completion, Parker, Ring, blocking, preempt};
+use crate::rt::{self, Completion, Parker, Ring, allocator, blocking, preempt};
 
 use super::front::Front;
+use super::idle::{BYTES_PER_UNIT, IdleWatch};
 
 /// How often a core looks after expiry and idle connections, in ms.
 const TICK_MS: u64 = 100;
@@ -81,13 +82,19 @@ impl<F: Front> Core<F> {
     /// `deferred` gets the completions that arrive while the task is preempted.
     async fn run_turns(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
         let mut completions: Vec<Completion> = Vec::with_capacity(1024);
-        let mut next_tick_ms = 0;
+        let (mut next_tick_ms, mut idle) = (0, IdleWatch::default());
         let (mut draining_until_ms, mut drained) = (None, false);
         loop {
             self.engine.begin_turn();
             blocking::allow(self.engine.waits_for_log_alone());
             let now_ms = self.engine.now_ms();
             for completion in completions.drain(..) {
+                if let Completion::Received {
+                    result: Ok(bytes), ..
+                } = &completion
+                {
+                    idle.note((bytes / BYTES_PER_UNIT) as u64);
+                }
                 self.front
                     .complete(&self.ring, completion, &mut self.engine);
             }
@@ -107,6 +114,11 @@ impl<F: Front> Core<F> {
                 next_tick_ms = now_ms + TICK_MS;
                 self.front.tick(&self.ring, &mut self.engine);
                 self.engine.tick();
+                // A preempted script may have deferred completions, whose buffers are in use.
+                if idle.tick() && deferred.borrow().is_empty() {
+                    self.ring.release_buffers();
+                    allocator::release();
+                }
             }
             // A proposal, or a write of the log that ended, sets the Raft tasks going.
             let file_ended = self.ring.take_file_ended();
@@ -124,6 +136,7 @@ impl<F: Front> Core<F> {
                 self.engine.log_write_ended();
                 busy |= self.let_raft_run().await;
             }
+            idle.note(busy.into());
             self.front.flush(&self.ring, now_ms);
             self.engine.flushed();
             if self.stop.load(Ordering::Relaxed) || self.engine.fault().is_some() {

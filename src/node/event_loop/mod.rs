@@ -12,6 +12,7 @@ mod checkpoint;
 #[cfg(test)]
 mod engine_tests;
 mod front;
+mod idle;
 mod inbox;
 #[cfg(test)]
 mod install_tests;
