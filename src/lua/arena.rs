@@ -1,4 +1,7 @@
-//! Lua's memory: one region at an address that is the same in every process.
+//! Lua's memory: a region for each engine, at a multiple of 4 GiB.
+//!
+//! Lua hashes only the lower 32 bits of an address, and `guard.h` prints every address as if it were in the first
+//! region. So a script cannot tell which region it runs in.
 //!
 //! The allocator keeps its whole state at the region's beginning. So a copy of the region is all of Lua
 //! at that time, and whoever puts it back finds every value at its old address: what depends on
@@ -14,13 +17,16 @@
 use std::ffi::c_void;
 use std::ptr::NonNull;
 
-use crate::limits::{SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX};
+use crate::limits::{
+    SCRIPT_ENGINES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX,
+};
 use crate::resp::Error;
 
 use super::budget;
 
 /// 64 GiB: far above what is loaded low, far below what the kernel places high.
 pub const BASE: usize = 0x10_0000_0000;
+const STRIDE: usize = 1 << 32;
 const PAGE: usize = 4096;
 const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
 const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
@@ -43,23 +49,26 @@ struct Extension {
     pages: [u64; (PAGES_MAX - PAGES) / 64],
 }
 
-static mut EXTENSION: Extension = Extension {
-    pages_mapped: 0,
-    pages: [0; _],
-};
+static mut EXTENSIONS: [Extension; SCRIPT_ENGINES_MAX] = [const {
+    Extension {
+        pages_mapped: 0,
+        pages: [0; _],
+    }
+}; _];
 
-fn extension<'e>() -> &'e mut Extension {
-    // SAFETY: only the holder of the engine's lock gets here, and keeps no reference.
-    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSION) }
+/// The extension of the region that begins at `start`.
+fn extension<'e>(start: usize) -> &'e mut Extension {
+    // SAFETY: only the holder of that engine's lock gets here, and keeps no reference.
+    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSIONS[(start - BASE) / STRIDE]) }
 }
 
 impl Extension {
     /// Maps the region up to page `end`.
     #[cold]
-    fn grow(&mut self, end: usize) {
+    fn grow(&mut self, start: usize, end: usize) {
         let pages = end.next_multiple_of(PAGES).min(PAGES_MAX) - PAGES;
         let bytes = (pages - self.pages_mapped) * PAGE;
-        if map(BASE + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
+        if map(start + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
             // Other replicas go on, so failing the script here would diverge from them.
             tracing::error!(
                 "out of memory: cannot map {} bytes for a script; raise this process' address \
@@ -71,11 +80,11 @@ impl Extension {
         self.pages_mapped = pages;
     }
 
-    fn release(&mut self) {
+    fn release(&mut self, start: usize) {
         let pages = std::mem::take(&mut self.pages_mapped);
         if pages > 0 {
             self.pages[..pages / 64].fill(0);
-            let start = std::ptr::with_exposed_provenance_mut(BASE + PAGES * PAGE);
+            let start = std::ptr::with_exposed_provenance_mut(start + PAGES * PAGE);
             // SAFETY: `grow` mapped it, and no image refers to it.
             unsafe { libc::munmap(start, pages * PAGE) };
         }
@@ -117,25 +126,31 @@ struct Header {
     pages: [u64; PAGES / 64],
 }
 
-/// The region. There is one in the process, and who holds the engine's lock has it.
+/// One engine's region.
 pub struct Arena(NonNull<Header>);
 
 // SAFETY: the region belongs to the process; the engine's lock guards it.
 unsafe impl Send for Arena {}
 
 impl Arena {
-    /// Maps the region.
+    /// Maps the region of engine `number`.
     ///
     /// # Errors
     /// Where its address is taken.
-    pub fn map() -> Result<Arena, Error> {
-        let region = map(BASE, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
+    pub fn map(number: usize) -> Result<Arena, Error> {
+        let start = BASE + number * STRIDE;
+        let region = map(start, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
             Error::new(format!(
-                "ERR scripts cannot run in this process: the address {BASE:#x} of their memory is \
+                "ERR scripts cannot run in this process: the address {start:#x} of their memory is \
                  taken"
             ))
         })?;
         Ok(Arena(region.cast()))
+    }
+
+    /// What [`allocate`] is to be given.
+    pub fn start(&self) -> *mut c_void {
+        self.0.as_ptr().cast()
     }
 
     fn header(&mut self) -> &mut Header {
@@ -192,7 +207,8 @@ impl Arena {
         if touched <= SCRIPT_IDLE_BYTES_MAX {
             return;
         }
-        extension().release();
+        let start = self.header().start();
+        extension(start).release(start);
         let touched = touched.min(SCRIPT_IMAGE_BYTES_MAX);
         self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE) as u32;
         // SAFETY: within the region; nobody reads it before a copy is put back, and what lies behind
@@ -227,6 +243,11 @@ fn size_bytes(number: usize) -> usize {
 }
 
 impl Header {
+    /// The address of its region.
+    fn start(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
     fn word(&mut self, place: u32) -> *mut u32 {
         let start = std::ptr::from_mut(self).cast::<u8>();
         // SAFETY: a place is that of a block of this region, which begins at a multiple of 16.
@@ -280,14 +301,15 @@ impl Header {
     fn bits(&mut self, page: usize) -> &mut u64 {
         match page.checked_sub(PAGES) {
             None => &mut self.pages[page / 64],
-            Some(page) => &mut extension().pages[page / 64],
+            Some(page) => &mut extension(self.start()).pages[page / 64],
         }
     }
 
     fn set_used(&mut self, first: usize, count: usize, used: bool) {
         let end = first + count;
-        if used && end > PAGES + extension().pages_mapped {
-            extension().grow(end);
+        let start = self.start();
+        if used && end > PAGES + extension(start).pages_mapped {
+            extension(start).grow(start, end);
         }
         for page in first..end {
             let bit = 1 << (page % 64);
@@ -378,17 +400,17 @@ impl Header {
 /// Lua's allocator: `new` bytes instead of `old`, where 0 is no block.
 ///
 /// # Safety
-/// The engine's lock is held, and the block is one that this function gave.
+/// `start` is that of an arena whose engine's lock is held, and the block is one that this function gave.
 pub unsafe extern "C" fn allocate(
-    _: *mut c_void,
+    start: *mut c_void,
     block: *mut c_void,
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    let start = std::ptr::with_exposed_provenance_mut::<u8>(BASE);
+    let start = std::ptr::with_exposed_provenance_mut::<u8>(start.addr());
     // SAFETY: the region is mapped, since Lua runs; its lock is held.
     let header = unsafe { &mut *start.cast::<Header>() };
-    let place = block.addr().wrapping_sub(BASE) as u32;
+    let place = block.addr() as u32;
     if new == 0 {
         if old > 0 {
             header.give_back(place, old);

@@ -2,6 +2,8 @@
 //!
 //! The budget is granted in slices. The script can be preempted between them.
 
+use std::cell::UnsafeCell;
+
 use crate::limits::SCRIPT_WORK_SLICE;
 
 use super::activity;
@@ -31,20 +33,40 @@ struct Meter {
 
 /// What only Rust needs of the ledger.
 struct Budget {
+    meter: *mut Meter,
     granted: i64,
     /// Work beyond the current slice.
     reserve: i64,
     version: Version,
 }
 
-static mut BUDGET: Budget = Budget {
-    granted: 0,
-    reserve: 0,
-    version: Version::V1,
-};
+thread_local! {
+    static BUDGET: UnsafeCell<Budget> = const {
+        UnsafeCell::new(Budget {
+            meter: std::ptr::null_mut(),
+            granted: 0,
+            reserve: 0,
+            version: Version::V1,
+        })
+    };
+}
 
 unsafe extern "C" {
-    static mut quorate_lua_ledger: Meter;
+    /// The calling thread's ledger.
+    safe fn quorate_lua_meter() -> *mut Meter;
+}
+
+/// This thread's budget. It may be dereferenced, and so may its `meter` once [`open`] was called: by everything that
+/// runs inside an engine.
+#[inline]
+fn budget() -> *mut Budget {
+    BUDGET.with(UnsafeCell::get)
+}
+
+#[inline]
+fn meter() -> *mut Meter {
+    // SAFETY: see `budget`.
+    unsafe { (*budget()).meter }
 }
 
 macro_rules! functions {
@@ -78,14 +100,15 @@ pub fn open(work: u64, version: Version) {
     let granted = i64::try_from(work).unwrap_or(i64::MAX);
     let left = granted.min(SCRIPT_WORK_SLICE as i64);
     activity::script_begins();
-    // SAFETY: only who holds the engine's lock runs Lua, or gets here.
+    // SAFETY: both are this thread's, and nobody keeps a reference to them.
     unsafe {
-        BUDGET = Budget {
+        *budget() = Budget {
+            meter: quorate_lua_meter(),
             granted,
             reserve: granted - left,
             version,
         };
-        quorate_lua_ledger = Meter {
+        *meter() = Meter {
             left,
             current: std::ptr::null_mut(),
             functions: functions!(
@@ -105,9 +128,9 @@ pub fn open(work: u64, version: Version) {
 pub fn close() {
     // SAFETY: as in `open`.
     unsafe {
-        quorate_lua_ledger.left = SCRIPT_WORK_SLICE as i64;
-        quorate_lua_ledger.current = std::ptr::null_mut();
-        BUDGET.reserve = i64::MAX;
+        (*quorate_lua_meter()).left = SCRIPT_WORK_SLICE as i64;
+        (*quorate_lua_meter()).current = std::ptr::null_mut();
+        (*budget()).reserve = i64::MAX;
     }
 }
 
@@ -116,13 +139,13 @@ pub fn close() {
 extern "C" fn refill() -> i32 {
     // SAFETY: as in `open`.
     unsafe {
-        if BUDGET.reserve == 0 {
+        if (*budget()).reserve == 0 {
             return 0;
         }
-        let wanted = (SCRIPT_WORK_SLICE as i64).saturating_sub(quorate_lua_ledger.left);
-        let taken = wanted.min(BUDGET.reserve);
-        BUDGET.reserve -= taken;
-        quorate_lua_ledger.left += taken;
+        let wanted = (SCRIPT_WORK_SLICE as i64).saturating_sub((*meter()).left);
+        let taken = wanted.min((*budget()).reserve);
+        (*budget()).reserve -= taken;
+        (*meter()).left += taken;
     }
     activity::checkpoint();
     i32::from(!is_spent())
@@ -132,13 +155,13 @@ extern "C" fn refill() -> i32 {
 #[inline]
 pub fn version() -> Version {
     // SAFETY: as in `open`.
-    unsafe { BUDGET.version }
+    unsafe { (*budget()).version }
 }
 
 /// Work that the script has done.
 pub fn spent() -> u64 {
     // SAFETY: as in `open`.
-    unsafe { (BUDGET.granted - BUDGET.reserve).saturating_sub(quorate_lua_ledger.left) as u64 }
+    unsafe { ((*budget()).granted - (*budget()).reserve).saturating_sub((*meter()).left) as u64 }
 }
 
 /// Takes work. Where nothing is left, the next call of Lua's API raises.
@@ -146,8 +169,8 @@ pub fn spent() -> u64 {
 pub fn spend(work: u64) {
     // SAFETY: as in `open`.
     unsafe {
-        let left = quorate_lua_ledger.left;
-        quorate_lua_ledger.left = left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
+        let left = (*meter()).left;
+        (*meter()).left = left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
     }
     if is_spent() {
         refill();
@@ -158,7 +181,7 @@ pub fn spend(work: u64) {
 #[inline]
 pub fn spend_bytes(bytes: usize) {
     // SAFETY: as in `open`.
-    let shifts = unsafe { quorate_lua_ledger.byte_shifts };
+    let shifts = unsafe { (*meter()).byte_shifts };
     spend(bytes as u64 >> shifts[usize::from(bytes > CACHED_BYTES)]);
 }
 
@@ -170,14 +193,14 @@ pub fn spend_search(bytes: usize) {
 /// Leaves nothing: the script ends here.
 pub fn spend_all() {
     // SAFETY: as in `open`.
-    unsafe { (quorate_lua_ledger.left, BUDGET.reserve) = (-1, 0) };
+    unsafe { ((*meter()).left, (*budget()).reserve) = (-1, 0) };
 }
 
 /// Whether the script has done all it may.
 #[inline]
 pub fn is_spent() -> bool {
     // SAFETY: as in `open`.
-    unsafe { quorate_lua_ledger.left < 0 }
+    unsafe { (*meter()).left < 0 }
 }
 
 /// Lua calls this after [`HOOK_INSTRUCTIONS`], and raises behind it where nothing is left.

@@ -1,11 +1,17 @@
-//! The one Lua of the process: its lock, the images that scripts begin from, and how one is run.
+//! A Lua VM: the images that scripts begin from, and how one is run.
+//!
+//! The process has a pool of them, which grows to the number of scripts that have run at once. A thread takes the one
+//! that it had last, or the first free one. Results do not depend on which it gets (`arena.rs`).
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use crate::limits::SCRIPT_IMAGE_BYTES_MAX;
+use crossbeam::utils::CachePadded;
+
+use crate::limits::{SCRIPT_ENGINES_MAX, SCRIPT_IMAGE_BYTES_MAX};
 use crate::resp::{Error, Protocol, Reply};
 use crate::rt::preempt;
 
@@ -59,13 +65,18 @@ pub struct Engine {
     pub last_loaded: Option<Loaded>,
 }
 
-static ENGINE: Mutex<Option<Engine>> = Mutex::new(None);
+static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_ENGINES_MAX] =
+    [const { CachePadded::new(Mutex::new(None)) }; _];
+
+/// The engines from this one on cannot be mapped.
+static USABLE: AtomicUsize = AtomicUsize::new(SCRIPT_ENGINES_MAX);
 
 thread_local! {
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
+    static LAST_USED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Does `work` with the engine, which is made at the first time. Whoever comes meanwhile waits.
+/// Does `work` with an engine. Waits if all are in use.
 ///
 /// # Errors
 /// In a script of the same thread, or where Lua's memory cannot be had.
@@ -81,13 +92,10 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     if IS_RUNNING.get() {
         return Err(Error::fixed("ERR a script cannot run scripts"));
     }
-    let mut engine = lock();
+    let mut engine = lock()?;
     IS_RUNNING.set(true);
     let running = Running;
-    let engine = match &mut *engine {
-        Some(engine) => engine,
-        none => none.insert(Engine::new()?),
-    };
+    let engine = engine.as_mut().expect("made when it was locked");
     let result = catch_unwind(AssertUnwindSafe(|| work(engine)));
     engine.arena.trim();
     drop(running);
@@ -99,19 +107,34 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     }
 }
 
-/// Whatever a panic left behind is overwritten by the next image.
-fn lock() -> MutexGuard<'static, Option<Engine>> {
-    /// After this long the holder runs a long script.
+/// Locks a free engine, and makes it if it is new.
+///
+/// # Errors
+/// Not even the first one can be mapped.
+fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
+    /// After this long the holders run long scripts.
     const SPIN: Duration = Duration::from_millis(1);
-    if !preempt::is_preemptible() {
-        return ENGINE.lock().unwrap_or_else(PoisonError::into_inner);
-    }
     let mut since = None;
     loop {
-        match ENGINE.try_lock() {
-            Ok(engine) => return engine,
-            Err(TryLockError::Poisoned(poisoned)) => return poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => {}
+        for number in std::iter::once(LAST_USED.get()).chain(0..USABLE.load(Relaxed)) {
+            let mut engine = match ENGINES[number].try_lock() {
+                Ok(engine) => engine,
+                // Whatever a panic left behind is overwritten by the next image.
+                Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+                Err(TryLockError::WouldBlock) => continue,
+            };
+            if engine.is_none() {
+                match Engine::new(number) {
+                    Ok(new) => *engine = Some(new),
+                    Err(error) if number == 0 => return Err(error),
+                    Err(_) => {
+                        USABLE.fetch_min(number, Relaxed);
+                        break;
+                    }
+                }
+            }
+            LAST_USED.set(number);
+            return Ok(engine);
         }
         if since.get_or_insert_with(Instant::now).elapsed() < SPIN {
             std::thread::yield_now();
@@ -123,9 +146,9 @@ fn lock() -> MutexGuard<'static, Option<Engine>> {
 }
 
 impl Engine {
-    fn new() -> Result<Engine, Error> {
+    fn new(number: usize) -> Result<Engine, Error> {
         Ok(Engine {
-            arena: Arena::map()?,
+            arena: Arena::map(number)?,
             bases: Vec::new(),
             cache: Cache::default(),
             last_loaded: None,
@@ -139,7 +162,7 @@ impl Engine {
             self.arena.clear();
             budget::open(u64::MAX, base.version);
             // SAFETY: the arena's allocator, in a region that stays.
-            let lua = unsafe { Lua::new(allocate) };
+            let lua = unsafe { Lua::new(allocate, self.arena.start()) };
             let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
             setup::prepare(lua, base.is_library)?;
             self.bases.push((base, finish(lua, &mut self.arena)?));
@@ -184,12 +207,12 @@ impl Engine {
         server: &mut dyn Server,
         add: impl FnOnce(Lua) -> Result<(), Error>,
     ) -> Result<Reply<'static>, Error> {
-        if self.cache.get(key).is_none() {
-            let (image, ()) = self.make(key.base, add)?;
-            self.cache.put(key, image);
-        }
-        let Some(image) = self.cache.get(key) else {
-            return Err(errors::MEMORY);
+        let image = match self.cache.get(key) {
+            Some(image) => image,
+            None => {
+                let (image, ()) = self.make(key.base, add)?;
+                self.cache.put(key, image)
+            }
         };
         let lua = image.lua;
         self.arena.restore(&image.bytes, input.limits.memory_bytes);
@@ -202,8 +225,8 @@ impl Engine {
             protocol: Protocol::Resp2,
             seed: input.seed,
             calls: 0,
-            arguments: Vec::new(),
-            spans: Vec::new(),
+            arguments: Vec::with_capacity(256),
+            spans: Vec::with_capacity(16),
             reply: Reply::Null,
         };
         let failed = enter(&mut run, || {

@@ -23,6 +23,7 @@ pub type Function = extern "C-unwind" fn(Lua) -> c_int;
 
 pub type Allocate = unsafe extern "C" fn(*mut c_void, *mut c_void, usize, usize) -> *mut c_void;
 type Reader = unsafe extern "C" fn(*mut State, *mut c_void, *mut usize) -> *const c_char;
+type Writer = unsafe extern "C" fn(*mut State, *const u8, usize, *mut c_void) -> c_int;
 
 /// The table of globals, as an index.
 pub const GLOBALS: c_int = -10002;
@@ -155,6 +156,7 @@ unsafe extern "C-unwind" {
     ) -> c_int;
     fn lua_atpanic(lua: *mut State, function: extern "C-unwind" fn(Lua) -> c_int) -> Function;
     fn lua_load(lua: *mut State, read: Reader, data: *mut c_void, name: *const c_char) -> c_int;
+    fn lua_dump(lua: *mut State, write: Writer, data: *mut c_void) -> c_int;
     fn lua_sethook(
         lua: *mut State,
         hook: extern "C-unwind" fn(Lua, *mut Place),
@@ -178,11 +180,11 @@ impl Lua {
     /// A new Lua, with nothing in it. `None` where there is no memory.
     ///
     /// # Safety
-    /// `allocate` is a right allocator, whose memory stays.
-    pub unsafe fn new(allocate: Allocate) -> Option<Lua> {
+    /// `allocate` is a right allocator when it is given `data`, and its memory stays.
+    pub unsafe fn new(allocate: Allocate, data: *mut c_void) -> Option<Lua> {
         // SAFETY: as promised.
         unsafe {
-            let state = lua_newstate(allocate, std::ptr::null_mut());
+            let state = lua_newstate(allocate, data);
             if state.is_null() {
                 return None;
             }
@@ -352,6 +354,29 @@ impl Lua {
         let mut rest = source;
         // SAFETY: as for the functions above; `rest` outlives the call.
         unsafe { lua_load(self.0, read, (&raw mut rest).cast(), name.as_ptr()) == 0 }
+    }
+
+    /// The bytecode of the function on top of the stack.
+    pub fn dump(self) -> Vec<u8> {
+        unsafe extern "C" fn write(
+            _: *mut State,
+            bytes: *const u8,
+            length: usize,
+            data: *mut c_void,
+        ) -> c_int {
+            if length > 0 {
+                // SAFETY: Lua passes so many bytes, and the vector that `dump` gave it.
+                unsafe {
+                    (*data.cast::<Vec<u8>>())
+                        .extend_from_slice(std::slice::from_raw_parts(bytes, length))
+                };
+            }
+            0
+        }
+        let mut bytes: Vec<u8> = Vec::new();
+        // SAFETY: as for the functions above; `bytes` outlives the call.
+        unsafe { lua_dump(self.0, write, (&raw mut bytes).cast()) };
+        bytes
     }
 
     /// Has `hook` called after every `instructions`, from now on.

@@ -52,7 +52,7 @@
 
 #undef loslib_c
 
-/* As `Ledger` in `ledger.rs`. */
+/* As `Meter` in `budget.rs`. Each thread has one. */
 struct quorate_ledger {
   long long left;     /* work that is left of the current slice */
   lua_State *current; /* the coroutine that called Lua's API last: the one that runs */
@@ -65,7 +65,11 @@ struct quorate_ledger {
   unsigned int coroutine_work;
 };
 
-__attribute__((weak)) struct quorate_ledger quorate_lua_ledger;
+__attribute__((weak, tls_model("initial-exec"))) __thread struct quorate_ledger quorate_lua_ledger;
+
+__attribute__((weak)) struct quorate_ledger *quorate_lua_meter (void) {
+  return &quorate_lua_ledger;
+}
 
 __attribute__((noinline, cold, unused)) static void quorate_stop_soon (void) {
   lua_State *L = quorate_lua_ledger.current;
@@ -311,6 +315,14 @@ __attribute__((unused)) static void quorate_write_number (char *text, double num
 /* For `string.format` and the addresses of tables. */
 #undef sprintf
 #define sprintf(...) (quorate_count(30), (sprintf)(__VA_ARGS__))
+
+/* `tostring` shows an address as if it were in the first region of `arena.rs`. */
+__attribute__((unused)) static const void *quorate_address (lua_State *L, int index) {
+  size_t address = (size_t)lua_topointer(L, index);
+  return address == 0 ? NULL : (const void *)(0x1000000000 | (address & 0xFFFFFFFF));
+}
+#define lua_topointer quorate_paste(quorate_address, lbaselib_c)
+#define quorate_addresslbaselib_c lua_topointer
 
 /* The C library's functions choose their way by the processor, and differ in the last bit. */
 #define pow(a, b) quorate_lua_ledger.pow(a, b)

@@ -8,8 +8,8 @@ use crate::resp::{Args, Error, Protocol, Reply};
 
 use super::version::Version;
 
-/// What a script asks of the server that runs it. Scripts that it runs itself are refused: one runs
-/// at a time.
+/// What a script asks of the server that runs it. Scripts that it runs itself are refused: a thread
+/// runs one at a time.
 pub trait Server {
     /// `redis.call` and `redis.pcall`: runs a command; its own error comes as [`Reply::Error`].
     /// `protocol` is what `redis.setresp` said: a command whose reply differs in more than form

@@ -14,7 +14,9 @@ mod base;
 mod bits;
 mod budget;
 mod buffer;
+mod bytecode;
 mod cache;
+mod call_sites;
 mod engine;
 mod errors;
 mod ffi;
@@ -40,6 +42,7 @@ use crate::resp::{Error, Reply};
 
 pub use activity::{is_busy, warn_after_ms};
 use cache::Key;
+pub use call_sites::CallSite;
 use engine::{Base, place};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
@@ -60,6 +63,14 @@ pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::of_script(source)?;
     engine::with(|engine| engine.make(base(version, false), |lua| compile(lua, body)))?;
     Ok(flags)
+}
+
+/// Every command that a script can call. `None` if its code does not tell, or does not compile.
+pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
+    let (_, body) = shebang::of_script(source).ok()?;
+    let dump = |lua| compile(lua, body).map(|()| lua.dump());
+    let (_, dump) = engine::with(|engine| engine.make(base(version, false), dump)).ok()?;
+    call_sites::of(&bytecode::read(&dump)?)
 }
 
 /// Runs the body of an `EVAL`. `sha` is its SHA-1 in hexadecimal digits: by it the compiled script is

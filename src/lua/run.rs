@@ -1,6 +1,6 @@
 //! What belongs to the script that runs: where Lua's functions find its server.
 
-use std::cell::UnsafeCell;
+use std::cell::Cell;
 use std::ptr::NonNull;
 
 use crate::resp::{Protocol, Reply, Span};
@@ -26,26 +26,21 @@ pub struct Run<'r> {
     pub reply: Reply<'static>,
 }
 
-/// Holds the run that Lua's functions work for.
-struct Current(UnsafeCell<Option<NonNull<Run<'static>>>>);
-
-// SAFETY: it is touched under the engine's lock.
-unsafe impl Sync for Current {}
-
-static CURRENT: Current = Current(UnsafeCell::new(None));
+thread_local! {
+    /// The run that Lua's functions work for.
+    static CURRENT: Cell<Option<NonNull<Run<'static>>>> = const { Cell::new(None) };
+}
 
 /// Has `work` done with `run` as the one that Lua's functions find. The engine's lock is held.
 pub fn enter<R>(run: &mut Run<'_>, work: impl FnOnce() -> R) -> R {
     struct Leave;
     impl Drop for Leave {
         fn drop(&mut self) {
-            // SAFETY: the lock is held.
-            unsafe { *CURRENT.0.get() = None };
+            CURRENT.set(None);
         }
     }
     let leave = Leave;
-    // SAFETY: the lock is held, and `leave` ends this before `run` does.
-    unsafe { *CURRENT.0.get() = Some(NonNull::from(run).cast()) };
+    CURRENT.set(Some(NonNull::from(run).cast()));
     let result = work();
     drop(leave);
     result
@@ -55,6 +50,6 @@ pub fn enter<R>(run: &mut Run<'_>, work: impl FnOnce() -> R) -> R {
 ///
 /// A function of Lua takes it for a moment, and gives it up before it calls Lua.
 pub fn current<'r>() -> Option<&'r mut Run<'static>> {
-    // SAFETY: Lua's functions run within `enter`, under the engine's lock, one at a time.
-    unsafe { (*CURRENT.0.get()).map(|mut run| run.as_mut()) }
+    // SAFETY: Lua's functions run within `enter`, on its thread, one at a time.
+    unsafe { CURRENT.get().map(|mut run| run.as_mut()) }
 }

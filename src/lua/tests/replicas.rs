@@ -52,6 +52,34 @@ fn threads_do_not_show() {
     });
 }
 
+/// The first script stays in its engine until the second has run in another.
+#[test]
+fn scripts_run_in_parallel_with_equal_results() {
+    struct Meanwhile(Option<(Vec<u8>, Vec<String>)>);
+    impl Server for Meanwhile {
+        fn call(&mut self, _: Args<'_>, _: Protocol) -> Reply<'static> {
+            self.0 = Some(thread::spawn(reveal).join().unwrap());
+            Reply::Ok
+        }
+
+        fn may_call(&mut self, _: Args<'_>) -> Result<bool, Error> {
+            Ok(true)
+        }
+
+        fn log(&mut self, _: u8, _: &[u8]) {}
+    }
+    let (script, mut meanwhile) = (b"return redis.call('ping')", Meanwhile(None));
+    let input = Input {
+        keys: &[],
+        args: &[],
+        seed: 0,
+        protocol: Protocol::Resp2,
+        limits: Limits::default(),
+    };
+    run(&sha1(script), script, &input, &mut meanwhile);
+    assert_eq!(meanwhile.0, Some(reveal()));
+}
+
 /// In a process of its own, where the system places everything elsewhere.
 #[test]
 fn processes_do_not_show() {

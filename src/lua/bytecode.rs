@@ -1,0 +1,111 @@
+//! Reads what `lua_dump` writes for a function of this process' Lua 5.1: its instructions and string constants.
+
+/// A compiled function.
+pub struct Prototype<'d> {
+    pub upvalues: usize,
+    pub registers: usize,
+    pub code: Vec<Instruction>,
+    /// `None` for a constant that is no string.
+    pub strings: Vec<Option<&'d [u8]>>,
+    pub inner: Vec<Prototype<'d>>,
+}
+
+/// Fields as in Lua's `lopcodes.h`.
+#[derive(Clone, Copy)]
+pub struct Instruction(u32);
+
+impl Instruction {
+    pub fn opcode(self) -> u32 {
+        self.0 & 0x3F
+    }
+
+    pub fn a(self) -> usize {
+        (self.0 >> 6 & 0xFF) as usize
+    }
+
+    pub fn b(self) -> usize {
+        (self.0 >> 23) as usize
+    }
+
+    pub fn c(self) -> usize {
+        (self.0 >> 14 & 0x1FF) as usize
+    }
+
+    pub fn bx(self) -> usize {
+        (self.0 >> 14) as usize
+    }
+
+    /// Where a jump leads; `next` is the instruction after it.
+    pub fn target(self, next: usize) -> Option<usize> {
+        (next + self.bx()).checked_sub((1 << 17) - 1)
+    }
+}
+
+const HEADER_BYTES: usize = 12;
+const INT_BYTES: usize = 4;
+
+/// The main function of a dump.
+pub fn read(dump: &[u8]) -> Option<Prototype<'_>> {
+    let mut reader = Reader(dump.get(HEADER_BYTES..)?);
+    reader.function().filter(|_| reader.0.is_empty())
+}
+
+struct Reader<'d>(&'d [u8]);
+
+impl<'d> Reader<'d> {
+    fn bytes(&mut self, count: usize) -> Option<&'d [u8]> {
+        self.0.split_off(..count)
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.bytes(N)?.try_into().ok()
+    }
+
+    /// Without its terminating zero.
+    fn string(&mut self) -> Option<&'d [u8]> {
+        let length = usize::from_ne_bytes(self.array()?);
+        Some(&self.bytes(length)?[..length.saturating_sub(1)])
+    }
+
+    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = u32::from_ne_bytes(self.array()?);
+        (0..count).map(|_| item(self)).collect()
+    }
+
+    fn function(&mut self) -> Option<Prototype<'d>> {
+        // The source's name, and the first and last line.
+        self.string()?;
+        self.bytes(2 * INT_BYTES)?;
+        let [upvalues, _parameters, _is_vararg, registers] = self.array()?;
+        let code = self.list(|reader| Some(Instruction(u32::from_ne_bytes(reader.array()?))))?;
+        let strings = self.list(Reader::constant)?;
+        let inner = self.list(Reader::function)?;
+        // Debug information: lines, local variables, names of upvalues.
+        self.list(|reader| reader.bytes(INT_BYTES).map(drop))?;
+        self.list(|reader| {
+            reader
+                .string()
+                .and_then(|_| reader.bytes(2 * INT_BYTES))
+                .map(drop)
+        })?;
+        self.list(|reader| reader.string().map(drop))?;
+        Some(Prototype {
+            upvalues: upvalues.into(),
+            registers: registers.into(),
+            code,
+            strings,
+            inner,
+        })
+    }
+
+    fn constant(&mut self) -> Option<Option<&'d [u8]>> {
+        let skipped = match self.array()? {
+            [0] => 0,
+            [1] => 1,
+            [3] => size_of::<f64>(),
+            [4] => return self.string().map(Some),
+            _ => return None,
+        };
+        self.bytes(skipped).map(|_| None)
+    }
+}

@@ -1,0 +1,388 @@
+//! Finds every command that a script can call, by a data-flow analysis of its bytecode.
+//!
+//! The analysis is conservative. It follows three values through registers and upvalues: the tables `KEYS` and
+//! `redis`, and the function `redis.call` or `redis.pcall`. It gives up if one of them goes anywhere else, if the script
+//! could get at the globals in another way, or if a command's name is not a constant. So `KEYS` is never modified, and
+//! no call is missed.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::bytecode::{Instruction, Prototype};
+
+/// One `redis.call` or `redis.pcall`.
+#[derive(Debug)]
+pub struct CallSite {
+    pub command: Vec<u8>,
+    /// For each argument, the command's name first: whether it is certainly an element of `KEYS`, or nil.
+    pub is_key: Vec<bool>,
+    /// The number of arguments is known only at run time.
+    pub has_more: bool,
+}
+
+/// Globals that lead neither to the tracked values nor to the table of globals.
+const HARMLESS: [&str; 20] = [
+    "ARGV", "assert", "bit", "cjson", "cmsgpack", "error", "ipairs", "math", "next", "pairs",
+    "pcall", "select", "string", "struct", "table", "tonumber", "tostring", "type", "unpack",
+    "xpcall",
+];
+
+/// Registers that the analysis of a script copies at most: some milliseconds.
+const EFFORT_MAX: usize = 2_000_000;
+
+/// An operand from here on is a constant.
+const FIRST_CONSTANT: usize = 256;
+
+mod op {
+    pub const MOVE: u32 = 0;
+    pub const LOADK: u32 = 1;
+    pub const LOADBOOL: u32 = 2;
+    pub const LOADNIL: u32 = 3;
+    pub const GETUPVAL: u32 = 4;
+    pub const GETGLOBAL: u32 = 5;
+    pub const GETTABLE: u32 = 6;
+    pub const SETUPVAL: u32 = 8;
+    pub const SETTABLE: u32 = 9;
+    pub const NEWTABLE: u32 = 10;
+    pub const SELF: u32 = 11;
+    pub const ADD: u32 = 12;
+    pub const POW: u32 = 17;
+    pub const UNM: u32 = 18;
+    pub const NOT: u32 = 19;
+    pub const LEN: u32 = 20;
+    pub const CONCAT: u32 = 21;
+    pub const JMP: u32 = 22;
+    pub const EQ: u32 = 23;
+    pub const LE: u32 = 25;
+    pub const TEST: u32 = 26;
+    pub const TESTSET: u32 = 27;
+    pub const CALL: u32 = 28;
+    pub const TAILCALL: u32 = 29;
+    pub const RETURN: u32 = 30;
+    pub const FORLOOP: u32 = 31;
+    pub const FORPREP: u32 = 32;
+    pub const TFORLOOP: u32 = 33;
+    pub const SETLIST: u32 = 34;
+    pub const CLOSE: u32 = 35;
+    pub const CLOSURE: u32 = 36;
+    pub const VARARG: u32 = 37;
+}
+
+/// What is known of a value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Value {
+    /// None of the tracked values.
+    #[default]
+    Other,
+    /// This constant of the function.
+    Constant(u32),
+    /// An element of `KEYS`, or nil.
+    Key,
+    Keys,
+    Api,
+    Call,
+    /// A tracked value on some paths only.
+    Unknown,
+}
+
+impl Value {
+    /// Whether it may go anywhere.
+    fn is_plain(self) -> bool {
+        matches!(self, Value::Other | Value::Constant(_) | Value::Key)
+    }
+
+    fn join(self, other: Value) -> Value {
+        match self == other {
+            true => self,
+            false if self.is_plain() && other.is_plain() => Value::Other,
+            false => Value::Unknown,
+        }
+    }
+}
+
+/// Whether a closure refers to a register.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Capture {
+    #[default]
+    None,
+    /// Either side may assign it, so nothing is known of its value.
+    Mutable,
+    /// The closure relies on its value, so nobody may assign it.
+    Frozen,
+}
+
+/// The registers before an instruction. Methods return `None` to give up.
+#[derive(Clone, PartialEq)]
+struct Registers(Vec<(Value, Capture)>);
+
+impl Registers {
+    /// A register, or a constant.
+    fn get(&self, operand: usize) -> Option<Value> {
+        match operand.checked_sub(FIRST_CONSTANT) {
+            Some(constant) => Some(Value::Constant(constant as u32)),
+            None => Some(self.0.get(operand)?.0).filter(|value| *value != Value::Unknown),
+        }
+    }
+
+    fn require_plain(&self, operands: impl IntoIterator<Item = usize>) -> Option<()> {
+        let mut operands = operands.into_iter();
+        operands
+            .all(|at| self.get(at).is_some_and(Value::is_plain))
+            .then_some(())
+    }
+
+    fn set(&mut self, at: usize, value: Value) -> Option<()> {
+        let register = self.0.get_mut(at)?;
+        register.0 = match register.1 {
+            Capture::None => value,
+            Capture::Mutable if value.is_plain() => Value::Other,
+            _ => return None,
+        };
+        Some(())
+    }
+
+    fn clear(&mut self, registers: Range<usize>) -> Option<()> {
+        registers
+            .into_iter()
+            .try_for_each(|at| self.set(at, Value::Other))
+    }
+
+    /// `count` registers from `first`; all from there for the `None` of a variable number.
+    fn run(&self, first: usize, count: Option<usize>) -> Range<usize> {
+        first..count.map_or(self.0.len(), |count| first + count)
+    }
+
+    /// A closure captures a register. Returns what it may assume.
+    fn capture(&mut self, at: usize) -> Option<Value> {
+        let (value, capture) = match self.get(at)? {
+            Value::Other | Value::Constant(_) => (Value::Other, Capture::Mutable),
+            value => (value, Capture::Frozen),
+        };
+        let register = self.0.get_mut(at)?;
+        *register = (value, register.1.max(capture));
+        Some(value)
+    }
+
+    /// Adds the state of another path. Returns whether that changed anything.
+    fn merge(&mut self, other: &Registers) -> bool {
+        let mut is_changed = false;
+        for (own, other) in self.0.iter_mut().zip(&other.0) {
+            let joined = (own.0.join(other.0), own.1.max(other.1));
+            is_changed |= std::mem::replace(own, joined) != joined;
+        }
+        is_changed
+    }
+}
+
+/// All calls of a script, some of them repeatedly; `None` if they cannot be known.
+pub fn of(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
+    let mut analysis = Analysis {
+        calls: Vec::new(),
+        effort_left: EFFORT_MAX,
+    };
+    analysis.function(main, &[])?;
+    Some(analysis.calls)
+}
+
+struct Analysis {
+    calls: Vec<CallSite>,
+    effort_left: usize,
+}
+
+/// A function with what is known of its upvalues.
+#[derive(Clone, Copy)]
+struct Scope<'s> {
+    function: &'s Prototype<'s>,
+    upvalues: &'s [Value],
+}
+
+impl Scope<'_> {
+    fn string(&self, value: Value) -> Option<&[u8]> {
+        match value {
+            Value::Constant(at) => *self.function.strings.get(at as usize)?,
+            _ => None,
+        }
+    }
+
+    fn global(&self, constant: usize) -> Option<Value> {
+        match str::from_utf8(self.string(Value::Constant(constant as u32))?).ok()? {
+            "KEYS" => Some(Value::Keys),
+            "redis" | "server" => Some(Value::Api),
+            name => HARMLESS.contains(&name).then_some(Value::Other),
+        }
+    }
+
+    fn field(&self, table: Value, key: Value) -> Option<Value> {
+        match table {
+            _ if !key.is_plain() => None,
+            Value::Keys => Some(Value::Key),
+            Value::Api if matches!(self.string(key)?, b"call" | b"pcall") => Some(Value::Call),
+            Value::Api => Some(Value::Other),
+            table => table.is_plain().then_some(Value::Other),
+        }
+    }
+}
+
+impl Analysis {
+    /// Iterates until the state before each instruction covers all paths to it.
+    fn function(&mut self, function: &Prototype<'_>, upvalues: &[Value]) -> Option<()> {
+        let scope = Scope { function, upvalues };
+        self.effort_left = self.effort_left.checked_sub(function.code.len())?;
+        let mut states: Vec<Option<Registers>> = vec![None; function.code.len()];
+        *states.first_mut()? = Some(Registers(vec![Default::default(); function.registers]));
+        let mut pending = BTreeSet::from([0]);
+        while let Some(at) = pending.pop_first() {
+            self.effort_left = self.effort_left.checked_sub(function.registers + 16)?;
+            for (next, registers) in self.step(scope, at, states[at].clone()?)? {
+                let is_changed = match states.get_mut(next)? {
+                    Some(known) => known.merge(&registers),
+                    unvisited => unvisited.replace(registers).is_none(),
+                };
+                if is_changed {
+                    pending.insert(next);
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// The instructions that may follow the one `at`, each with its state.
+    fn step(
+        &mut self,
+        scope: Scope<'_>,
+        at: usize,
+        mut registers: Registers,
+    ) -> Option<Vec<(usize, Registers)>> {
+        let instruction = scope.function.code[at];
+        let (a, b, c, next) = (instruction.a(), instruction.b(), instruction.c(), at + 1);
+        let successors = match instruction.opcode() {
+            op::JMP => vec![instruction.target(next)?],
+            op::LOADBOOL => {
+                registers.set(a, Value::Other)?;
+                vec![next + usize::from(c != 0)]
+            }
+            op::EQ..=op::LE => {
+                registers.require_plain([b, c])?;
+                vec![next, next + 1]
+            }
+            op::TEST => vec![next, next + 1],
+            op::TESTSET => {
+                let skipped = registers.clone();
+                registers.set(a, registers.get(b)?)?;
+                return Some(vec![(next, registers), (next + 1, skipped)]);
+            }
+            op::RETURN => {
+                registers.require_plain(registers.run(a, b.checked_sub(1)))?;
+                Vec::new()
+            }
+            op::FORPREP | op::FORLOOP => {
+                registers.require_plain(a..a + 3)?;
+                registers.clear(a..a + 4)?;
+                vec![next, instruction.target(next)?]
+            }
+            op::TFORLOOP => {
+                registers.require_plain(a..a + 3)?;
+                registers.clear(registers.run(a + 2, None))?;
+                vec![next, next + 1]
+            }
+            op::SETLIST => {
+                registers.require_plain(registers.run(a, (b != 0).then_some(b + 1)))?;
+                vec![next + usize::from(c == 0)]
+            }
+            op::CLOSURE => vec![self.closure(scope, at, &mut registers)?],
+            op::CALL | op::TAILCALL => {
+                self.call(scope, instruction, &mut registers)?;
+                vec![next]
+            }
+            _ => {
+                assign(scope, instruction, &mut registers)?;
+                vec![next]
+            }
+        };
+        Some(
+            successors
+                .into_iter()
+                .map(|next| (next, registers.clone()))
+                .collect(),
+        )
+    }
+
+    fn call(
+        &mut self,
+        scope: Scope<'_>,
+        instruction: Instruction,
+        registers: &mut Registers,
+    ) -> Option<()> {
+        let (function, count) = (instruction.a(), instruction.b().checked_sub(1));
+        let arguments = registers.run(function + 1, count);
+        registers.require_plain(arguments.clone())?;
+        if registers.get(function)? == Value::Call {
+            let name = registers.get(arguments.clone().next()?)?;
+            self.calls.push(CallSite {
+                command: scope.string(name)?.to_vec(),
+                is_key: arguments
+                    .map(|at| registers.get(at) == Some(Value::Key))
+                    .collect(),
+                has_more: count.is_none(),
+            });
+        } else {
+            registers.require_plain([function])?;
+        }
+        registers.clear(registers.run(function, None))
+    }
+
+    /// Analyses the function of a `CLOSURE`. Returns the instruction after the list of its upvalues.
+    fn closure(&mut self, scope: Scope<'_>, at: usize, registers: &mut Registers) -> Option<usize> {
+        let code = &scope.function.code;
+        let inner = scope.function.inner.get(code[at].bx())?;
+        registers.set(code[at].a(), Value::Other)?;
+        let end = at + 1 + inner.upvalues;
+        let upvalues = code
+            .get(at + 1..end)?
+            .iter()
+            .map(|source| match source.opcode() {
+                op::MOVE => registers.capture(source.b()),
+                _ => scope.upvalues.get(source.b()).copied(),
+            });
+        self.function(inner, &upvalues.collect::<Option<Vec<Value>>>()?)?;
+        Some(end)
+    }
+}
+
+/// An instruction that neither jumps nor calls.
+fn assign(scope: Scope<'_>, instruction: Instruction, registers: &mut Registers) -> Option<()> {
+    let (a, b, c) = (instruction.a(), instruction.b(), instruction.c());
+    let value = match instruction.opcode() {
+        op::MOVE => registers.get(b)?,
+        op::LOADK => Value::Constant(instruction.bx() as u32),
+        op::GETUPVAL => *scope.upvalues.get(b)?,
+        op::GETGLOBAL => scope.global(instruction.bx())?,
+        op::GETTABLE => scope.field(registers.get(b)?, registers.get(c)?)?,
+        op::NEWTABLE => Value::Other,
+        op::LEN if registers.get(b)? == Value::Keys => Value::Other,
+        op::UNM | op::NOT | op::LEN => registers.require_plain([b]).map(|()| Value::Other)?,
+        op::ADD..=op::POW => registers.require_plain([b, c]).map(|()| Value::Other)?,
+        op::SELF => {
+            registers.require_plain([b, c])?;
+            return registers.clear(a..a + 2);
+        }
+        op::CONCAT => {
+            registers.require_plain(b..=c)?;
+            registers.clear(b..c + 1)?;
+            Value::Other
+        }
+        op::LOADNIL => return registers.clear(a..b + 1),
+        op::VARARG => return registers.clear(registers.run(a, b.checked_sub(1))),
+        op::SETTABLE => return registers.require_plain([a, b, c]),
+        op::SETUPVAL if *scope.upvalues.get(b)? == Value::Other => {
+            return registers.require_plain([a]);
+        }
+        op::CLOSE => {
+            let closed = registers.0.iter_mut().skip(a);
+            closed.for_each(|register| register.1 = Capture::None);
+            return Some(());
+        }
+        _ => return None,
+    };
+    registers.set(a, value)
+}
