@@ -10,7 +10,10 @@ use bytes::Bytes;
 
 use crate::clock;
 use crate::error::Unavailable;
-use crate::limits::{DELIVERIES_WAITING_MAX, ENTRIES_IN_FLIGHT, ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX};
+use crate::limits::{
+    DELIVERIES_WAITING_MAX, ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, ENTRY_BYTES_SOFT,
+    ENTRY_PARTS_MAX,
+};
 use crate::node::raft_status::{Authority, Proposer};
 
 use super::entry::{self, BatchName, EntryWriter, HEAD_BYTES};
@@ -38,16 +41,14 @@ impl State {
             return false;
         }
         let mut proposed = false;
-        while self.proposals.len() < ENTRIES_IN_FLIGHT + self.write_ended as usize
-            && self.outgoing.len() < DELIVERIES_WAITING_MAX
-        {
+        while self.outgoing.len() < DELIVERIES_WAITING_MAX && self.may_propose() {
             let tag = self.next_tag;
             let Some((payload, sync, foreign)) = self.form_entry(tag) else {
                 break;
             };
             self.next_tag += 1;
             self.write_ended = false;
-            self.group_commit.proposed(tag, Instant::now());
+            self.group_commit.proposed(tag, sync, Instant::now());
             self.proposals.push_back(Proposal {
                 tag,
                 term: self.standing.term,
@@ -64,6 +65,28 @@ impl State {
         proposed
     }
 
+    /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
+    fn may_propose(&mut self) -> bool {
+        let Some(at) = self.pipelines_at() else {
+            return self.proposals.len() < ENTRIES_IN_FLIGHT + self.write_ended as usize;
+        };
+        // Twice the usual number: a late commit must not hold up the next entries.
+        if self.proposals.len() >= 2 * ENTRIES_PIPELINED_MAX {
+            return false;
+        }
+        let is_due = self.proposals.is_empty() || at <= Instant::now();
+        if !is_due && self.commands_waiting() > 0 {
+            self.collects_until = Some(at);
+        }
+        is_due
+    }
+
+    fn pipelines_at(&self) -> Option<Instant> {
+        self.group_commit
+            .pipelines_at()
+            .filter(|_| self.pipelines && self.standing.authority != Authority::Alone)
+    }
+
     /// Whether the next entry has waited long enough for more commands.
     pub fn has_collected(&self) -> bool {
         self.collects_until
@@ -74,6 +97,7 @@ impl State {
     fn collects(&mut self) -> bool {
         let commands = match self.standing.authority {
             Authority::Alone => 0,
+            _ if self.pipelines_at().is_some() => 0,
             _ => self.commands_waiting(),
         };
         if commands > 0 {

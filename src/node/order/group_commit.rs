@@ -9,10 +9,13 @@
 //! - After a commit, clients get their replies and send again. An immediate entry would miss them and split
 //!   the clients into two alternating halves. So it waits for as many commands as were just answered, for at
 //!   most half an entry's latency. A single client never waits.
+//! - If the quorum is distant, a command should not wait for another entry's round trip. Entries are then pipelined,
+//!   evenly spaced over the round trip, and no closer than the local write takes.
 
 use std::time::{Duration, Instant};
 
 use crate::clock::usual;
+use crate::limits::{DISTANT_US_MIN, ENTRIES_PIPELINED_MAX};
 
 /// The next entry waits for more commands for one part in so many of an entry's usual time.
 const COLLECTING_SHARE: u32 = 2;
@@ -25,6 +28,11 @@ pub struct GroupCommit {
     /// committed.
     write: Duration,
     rest: Duration,
+    /// As `write`, but nothing for an entry that the disk was not waited for.
+    sync: Duration,
+    /// The least of `rest` lately: the network's part of it, without the queues that load builds.
+    distance: Duration,
+    last_proposed: Option<Instant>,
     collecting: Option<Collecting>,
 }
 
@@ -36,15 +44,18 @@ struct Collecting {
 
 struct Measured {
     tag: u64,
+    sync: bool,
     proposed: Instant,
     written: Option<Instant>,
 }
 
 impl GroupCommit {
-    /// An entry was proposed, when those before it had been written.
-    pub fn proposed(&mut self, tag: u64, now: Instant) {
+    /// An entry was proposed. With `sync`, [`GroupCommit::written`] follows.
+    pub fn proposed(&mut self, tag: u64, sync: bool, now: Instant) {
+        self.last_proposed = Some(now);
         self.measured.get_or_insert(Measured {
             tag,
+            sync,
             proposed: now,
             written: None,
         });
@@ -66,6 +77,30 @@ impl GroupCommit {
         let written = measured.written.unwrap_or(now);
         self.write = usual(self.write, written - measured.proposed);
         self.rest = usual(self.rest, now - written);
+        self.sync = usual(
+            self.sync,
+            measured
+                .written
+                .map_or(Duration::from_nanos(1), |at| at - measured.proposed),
+        );
+        // It falls at once, and rises slowly.
+        let remote = now
+            - if measured.sync {
+                written
+            } else {
+                measured.proposed
+            };
+        self.distance = remote.min(self.distance + remote / 16);
+    }
+
+    /// When the next entry may follow those in flight; `None` unless the quorum is distant.
+    pub fn pipelines_at(&self) -> Option<Instant> {
+        let is_distant =
+            self.distance >= Duration::from_micros(DISTANT_US_MIN) && self.distance >= self.sync;
+        let gap = ((self.write + self.rest) / ENTRIES_PIPELINED_MAX as u32).max(self.sync);
+        self.last_proposed
+            .filter(|_| is_distant)
+            .map(|last| last + gap)
     }
 
     /// An entry was committed, with which `commands` were answered, or which wait for the next: as many
@@ -98,9 +133,9 @@ mod tests {
     fn entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, rest_us: u64) {
         let mut now = Instant::now();
         for tag in 0..count {
-            group_commit.proposed(tag, now);
+            group_commit.proposed(tag, true, now);
             // One that leaves meanwhile is not measured.
-            group_commit.proposed(tag + 1, now);
+            group_commit.proposed(tag + 1, true, now);
             now += Duration::from_micros(write_us);
             group_commit.written(now);
             now += Duration::from_micros(rest_us);
@@ -119,6 +154,24 @@ mod tests {
         assert!(!group_commit.waits_for_commit());
         entries(&mut group_commit, 40, 400, 100);
         assert!(group_commit.waits_for_commit());
+    }
+
+    #[test]
+    fn entries_are_pipelined_to_a_distant_quorum_only() {
+        let gap = |group_commit: &GroupCommit| {
+            Some(group_commit.pipelines_at()? - group_commit.last_proposed?)
+        };
+        let mut group_commit = GroupCommit::default();
+        entries(&mut group_commit, 40, 100, 200);
+        assert_eq!(gap(&group_commit), None);
+        entries(&mut group_commit, 1, 100, 4000);
+        assert_eq!(gap(&group_commit), None, "one slow commit is no distance");
+        entries(&mut group_commit, 200, 100, 15_900);
+        assert!((999..=1000).contains(&gap(&group_commit).unwrap().as_micros()));
+        entries(&mut group_commit, 200, 3000, 13_000);
+        assert!((2999..=3000).contains(&gap(&group_commit).unwrap().as_micros()));
+        entries(&mut group_commit, 1, 100, 200);
+        assert_eq!(gap(&group_commit), None);
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! them to the leader, in one call at a time. Either way a batch is answered where it was taken,
 //! when its place in the log is applied there.
 //!
-//! An entry holds everything that came while the ones before it were on their way: at most
-//! `ENTRIES_IN_FLIGHT` are, so that load makes entries larger and not more.
+//! An entry holds everything that came since the last one. Few are in flight (`group_commit.rs`), so that load makes
+//! entries larger and not more.
 //!
 //! Invariants
 //! - Batches of this node enter the log in the order of the queue: while the fate of one is not
@@ -86,6 +86,8 @@ pub struct State {
     /// replicated and applied.
     pub write_ended: bool,
     pub group_commit: GroupCommit,
+    /// Entries to a distant quorum are pipelined, which goes by the clock.
+    pub pipelines: bool,
     /// The next entry waits for more commands until then.
     pub collects_until: Option<Instant>,
     /// Something happened since [`Sequencer::propose`] last looked.
@@ -332,6 +334,7 @@ impl State {
             turned_ms: 0,
             write_ended: false,
             group_commit: GroupCommit::default(),
+            pipelines: true,
             collects_until: None,
             fresh: false,
             standing: RaftStatus::default(),
@@ -354,6 +357,15 @@ impl State {
             room: Eviction::default(),
             trouble: None,
             counts: RelayCounts::default(),
+        }
+    }
+
+    /// For tests, whose pauses would look like distance.
+    #[cfg(test)]
+    pub fn unpipelined(node: u64) -> Self {
+        State {
+            pipelines: false,
+            ..State::new(node)
         }
     }
 

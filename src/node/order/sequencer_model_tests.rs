@@ -99,7 +99,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let node = |id: usize| Node {
-            state: State::new(id as u64 + 1),
+            state: State::unpipelined(id as u64 + 1),
             group: Group {
                 standing: Cell::default(),
                 taken: RefCell::default(),

@@ -75,7 +75,7 @@ fn batch(number: usize) -> Submission {
 #[test]
 fn entries_read_back_however_many_batches_wait() {
     for batches in [1, 2, 3, ENTRY_PARTS_MAX, 70_000] {
-        let (mut state, group) = (State::new(7), Taken::default());
+        let (mut state, group) = (State::unpipelined(7), Taken::default());
         for number in 0..batches {
             state.submit(batch(number), 1);
         }
@@ -115,7 +115,7 @@ fn entries_read_back_however_many_batches_wait() {
 /// to have failed. What was not sent goes on.
 #[test]
 fn what_a_checkpoint_may_hold_is_uncertain() {
-    let (mut state, group) = (State::new(7), Taken::default());
+    let (mut state, group) = (State::unpipelined(7), Taken::default());
     let authority = Authority::Leader { has_quorum: true };
     let standing = RaftStatus { term: 1, authority };
     for number in [0, 8, 1] {
@@ -159,7 +159,7 @@ fn what_a_checkpoint_may_hold_is_uncertain() {
 /// have logged is known by its successor's first entry.
 #[test]
 fn nobody_waits_for_a_leader_of_an_older_term() {
-    let mut state = State::new(7);
+    let mut state = State::unpipelined(7);
     let follower = |term, leader| RaftStatus {
         term,
         authority: Authority::Follower { leader },
@@ -195,7 +195,7 @@ fn nobody_waits_for_a_leader_of_an_older_term() {
 /// A read index may be that of an uncommitted entry, which the next leader's log never reaches.
 #[test]
 fn a_read_index_of_an_older_term_is_requested_again() {
-    let mut state = State::new(7);
+    let mut state = State::unpipelined(7);
     let follower = |term, leader| RaftStatus {
         term,
         authority: Authority::Follower { leader },
@@ -218,7 +218,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
 
 #[test]
 fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
-    let mut state = State::new(7);
+    let mut state = State::unpipelined(7);
     state.look(RaftStatus {
         term: 1,
         authority: Authority::Follower { leader: 8 },
@@ -246,7 +246,7 @@ const OTHER: u64 = 8;
 /// A leader whose clients, and those of a follower, write batches of so many bytes, each the next as
 /// soon as the last was taken: `waiting` of them at a time.
 fn lead_under_load(own: (usize, usize), other: (usize, usize), entries: usize) -> Vec<Vec<Wrote>> {
-    let (mut state, group) = (State::new(OWN), Taken::default());
+    let (mut state, group) = (State::unpipelined(OWN), Taken::default());
     let authority = Authority::Leader { has_quorum: true };
     state.look(RaftStatus { term: 1, authority });
     let (mut numbers, mut made) = (0, Vec::new());
@@ -359,7 +359,7 @@ fn commands(client: u64) -> Submission {
 /// A node without room has the leader serve its clients, in their order, and refuses what only it could.
 #[test]
 fn a_leader_serves_for_a_node_without_room() {
-    let mut state = State::new(7);
+    let mut state = State::unpipelined(7);
     state.trouble = Some(Unavailable::NoRoom("full".to_string()));
     state.look(RaftStatus {
         term: 1,
