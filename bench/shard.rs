@@ -76,13 +76,13 @@ fn delivery(count: usize) -> Arc<Delivery> {
             protocol: Protocol::Resp2,
         });
     }
-    let part = Part {
-        commands: 0..payload.len(),
-        local: Some(Arc::new(Local {
+    let part = Part::new(
+        0..payload.len(),
+        Some(Arc::new(Local {
             callers,
             ..Local::default()
         })),
-    };
+    );
     Arc::new(Delivery {
         id: 1,
         index: 1,

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crc::{CRC_16_XMODEM, Crc};
+use crc::{CRC_16_XMODEM, Crc, Table};
 
 /// Slots of the key space.
 pub const SLOTS: usize = 16384;
@@ -37,8 +37,55 @@ pub fn slots_of(shard: usize, shards: usize) -> Range<u16> {
     first(shard)..first(shard + 1)
 }
 
+/// A set of shards.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ShardSet(u128);
+
+impl ShardSet {
+    /// Shards `0..shards`, of which there are 1 to 128.
+    pub fn all(shards: usize) -> ShardSet {
+        ShardSet(u128::MAX >> (128 - shards))
+    }
+
+    #[inline]
+    pub fn insert(&mut self, shard: usize) {
+        self.0 |= 1 << shard;
+    }
+
+    #[inline]
+    pub fn extend(&mut self, others: ShardSet) {
+        self.0 |= others.0;
+    }
+
+    #[inline]
+    pub fn contains(self, shard: usize) -> bool {
+        self.0 >> shard & 1 == 1
+    }
+
+    #[inline]
+    pub fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// In ascending order.
+    #[inline]
+    pub fn iter(self) -> impl Iterator<Item = usize> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let shard = (rest != 0).then_some(rest.trailing_zeros() as usize)?;
+            rest &= rest - 1;
+            Some(shard)
+        })
+    }
+}
+
 fn crc16(bytes: &[u8]) -> u16 {
-    const XMODEM: &Crc<u16> = &Crc::<u16>::new(&CRC_16_XMODEM);
+    static XMODEM: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
     XMODEM.checksum(bytes)
 }
 

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use crate::acl::User;
 use crate::command::Outcome;
 use crate::config::{Config, Name};
@@ -16,6 +18,7 @@ use crate::shard::{Caller, DEMOTED};
 use super::blocking::{Blocking, Wait};
 use super::read_window::Window;
 use super::source_link::FollowReport;
+use super::splices::Splices;
 use super::view::ClientView;
 
 /// Where the engine finds a connection when its reply comes.
@@ -64,6 +67,9 @@ pub struct Client {
     pub session: Session,
     /// Encoded replies to be sent.
     pub out: Vec<u8>,
+    /// Values that belong into `out`. There are none unless its front `takes_splices`.
+    pub splices: Splices,
+    pub takes_splices: bool,
     /// Number of its core's batch that its last write went with; 0: it wrote nothing.
     pub written: u64,
     /// It waits for replicas (`WAIT`), perhaps for ever: a close need not wait for that.
@@ -88,12 +94,16 @@ pub struct Client {
     pub first_subscribe_ms: Option<u64>,
     /// Messages that came while a transaction was carried out, as they are to be sent.
     pushed: Vec<u8>,
+    /// Empty between calls: a reply that is not next is encoded here.
+    scratch: Vec<u8>,
     /// Replies that are awaited, oldest first.
     outstanding: VecDeque<Outstanding>,
     /// Number of the oldest of them.
     oldest: u32,
     /// Writes in flight, and reads that travel behind them.
     ordered: u32,
+    /// One of them has travelled with a batch, since there were none.
+    is_batched: bool,
     /// Reads in flight on other cores.
     remote: u32,
     /// Of both, the reads.
@@ -112,6 +122,9 @@ pub struct PendingCensus {
     pub counts: Option<Vec<u8>>,
 }
 
+/// The longest reply that waits in its place.
+const SHORT_BYTES: usize = 46;
+
 enum Outstanding {
     Awaited,
     /// Awaited, and not to be sent (`CLIENT REPLY`).
@@ -124,6 +137,10 @@ enum Outstanding {
     Doomed(Box<[u8]>),
     /// Came before an older one.
     Came(Box<[u8]>),
+    /// The same without an allocation: so many of these bytes.
+    Short(u8, [u8; SHORT_BYTES]),
+    /// The same, a bulk string by reference.
+    Shared(Bytes),
     /// The version of a key that is being watched; the last one of a WATCH is answered, if it is to be sent.
     Version {
         watched: Watched,
@@ -141,11 +158,24 @@ impl Client {
         if self.outstanding.is_empty() {
             encode(reply, self.session.protocol, &mut self.out);
         } else {
-            let mut bytes = Vec::new();
-            encode(reply, self.session.protocol, &mut bytes);
-            self.held_bytes += bytes.len();
-            self.outstanding.push_back(Outstanding::Came(bytes.into()));
+            encode(reply, self.session.protocol, &mut self.scratch);
+            let came = self.hold_scratch();
+            self.outstanding.push_back(came);
         }
+    }
+
+    /// Takes the reply in `scratch`, which has to wait for an older one.
+    #[inline]
+    fn hold_scratch(&mut self) -> Outstanding {
+        let length = self.scratch.len();
+        self.held_bytes += length;
+        if length > SHORT_BYTES {
+            return Outstanding::Came(std::mem::take(&mut self.scratch).into());
+        }
+        let mut bytes = [0; SHORT_BYTES];
+        bytes[..length].copy_from_slice(&self.scratch);
+        self.scratch.clear();
+        Outstanding::Short(length as u8, bytes)
     }
 
     /// As [`Client::reply`], for a reply that is made for it: the usual ones without a look at how
@@ -157,6 +187,14 @@ impl Client {
                 if self.outstanding.is_empty() && self.session.reply_mode == ReplyMode::On =>
             {
                 encode_bulk(bytes, &mut self.out);
+            }
+            Ok(Reply::Shared(value))
+                if self.takes_splices && self.session.reply_mode == ReplyMode::On =>
+            {
+                self.held_bytes += value.len();
+                self.outstanding
+                    .push_back(Outstanding::Shared(value.clone()));
+                self.send_what_came();
             }
             Ok(reply) => self.reply(&reply),
             Err(error) => self.refuse(error),
@@ -219,6 +257,15 @@ impl Client {
     /// Reserves the place of a reply that comes through the log.
     #[inline]
     pub fn await_ordered(&mut self) -> u32 {
+        self.ordered += 1;
+        self.is_batched = true;
+        self.reserve()
+    }
+
+    /// Reserves the place of a reply to a read that runs at the log's present position.
+    #[inline]
+    pub fn await_at_once(&mut self) -> u32 {
+        self.is_batched &= self.ordered > 0;
         self.ordered += 1;
         self.reserve()
     }
@@ -306,15 +353,37 @@ impl Client {
         bytes
     }
 
-    /// Takes the reply that place `number` was reserved for; `write` appends it.
+    /// As [`Client::answer_caller`], for a bulk string that may be sent by reference.
+    pub fn answer_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
+        let place = caller.seq.wrapping_sub(self.oldest) as usize;
+        let is_plain = self.takes_splices && caller.read && !self.blocking.is_under_way();
+        let Some(awaited @ Outstanding::Awaited) =
+            self.outstanding.get_mut(place).filter(|_| is_plain)
+        else {
+            return self.answer_caller(caller, &mut |out| encode_bulk(value, out));
+        };
+        *awaited = Outstanding::Shared(value.clone());
+        self.held_bytes += value.len();
+        self.count_answered(caller.ordered);
+        self.reads.answered(value.len());
+        self.send_what_came();
+        value.len()
+    }
+
     #[inline]
-    pub fn complete(&mut self, number: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
+    fn count_answered(&mut self, ordered: bool) {
         if ordered {
             self.ordered -= 1;
         } else {
             self.remote -= 1;
             self.is_pausing &= self.remote > 0;
         }
+    }
+
+    /// Takes the reply that place `number` was reserved for; `write` appends it.
+    #[inline]
+    pub fn complete(&mut self, number: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        self.count_answered(ordered);
         match self.blocking.is_under_way() {
             true => self.fill_place_while_blocked(number, write),
             false => self.fill_place(number, write),
@@ -347,9 +416,8 @@ impl Client {
             } else if let Some(awaited) = self.outstanding.get_mut(place) {
                 let awaited = std::mem::replace(awaited, Outstanding::Muted);
                 self.versions -= matches!(awaited, Outstanding::Version { .. }) as u32;
-                take_reply(&mut self.session, awaited, write, &mut bytes);
-                self.held_bytes += bytes.len();
-                self.outstanding[place] = Outstanding::Came(bytes.into());
+                take_reply(&mut self.session, awaited, write, &mut self.scratch);
+                self.outstanding[place] = self.hold_scratch();
             }
             return;
         }
@@ -375,9 +443,23 @@ impl Client {
     /// Sends the replies at the front that came.
     #[inline]
     fn send_what_came(&mut self) {
-        while let Some(Outstanding::Came(bytes)) = self.outstanding.front() {
-            self.out.extend_from_slice(bytes);
-            self.held_bytes -= bytes.len();
+        loop {
+            self.held_bytes -= match self.outstanding.front_mut() {
+                Some(Outstanding::Came(bytes)) => {
+                    self.out.extend_from_slice(bytes);
+                    bytes.len()
+                }
+                Some(Outstanding::Short(length, bytes)) => {
+                    self.out.extend_from_slice(&bytes[..usize::from(*length)]);
+                    usize::from(*length)
+                }
+                Some(Outstanding::Shared(value)) => {
+                    let length = value.len();
+                    self.splices.push(std::mem::take(value), &mut self.out);
+                    length
+                }
+                _ => return,
+            };
             self.outstanding.pop_front();
             self.oldest = self.oldest.wrapping_add(1);
         }
@@ -400,6 +482,7 @@ impl Client {
     pub fn await_version(&mut self, watched: Watched, last: bool) -> u32 {
         let last = last && !self.is_muted();
         self.ordered += 1;
+        self.is_batched = true;
         self.versions += 1;
         let number = self.oldest.wrapping_add(self.outstanding.len() as u32);
         self.outstanding
@@ -423,6 +506,12 @@ impl Client {
         self.ordered > 0
     }
 
+    /// Whether such a request may still be in a batch, so that a read at the present position would overtake it.
+    #[inline]
+    pub fn has_batched(&self) -> bool {
+        self.is_batched && self.has_ordered()
+    }
+
     /// Whether a read is in flight on another core.
     #[inline]
     pub fn has_remote(&self) -> bool {
@@ -437,7 +526,10 @@ impl Client {
     /// The request that was taken last, of this hash, may wait for a key.
     pub fn block(&mut self, hash: u64) {
         // Unless it was refused at once.
-        if !matches!(self.outstanding.back(), None | Some(Outstanding::Came(_))) {
+        if !matches!(
+            self.outstanding.back(),
+            None | Some(Outstanding::Came(_) | Outstanding::Short(..) | Outstanding::Shared(_))
+        ) {
             let last = self.outstanding.len() as u32 - 1;
             self.blocking.begin(self.oldest.wrapping_add(last), hash);
         }
@@ -465,7 +557,7 @@ impl Client {
     /// Bytes of replies and messages that its front was not given.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
-        self.out.len() + self.pushed.len()
+        self.out.len() + self.splices.bytes() + self.pushed.len()
     }
 
     /// Whether every request was answered.
@@ -489,7 +581,12 @@ impl Client {
         let queued = self.session.transaction.as_ref().map_or(0, |one| one.bytes);
         let followed = self.session.listening.bytes + self.session.tracking.bytes;
         let session = queued + self.session.watched_bytes + followed;
-        self.out.capacity() + self.held_bytes + outstanding + session + self.pushed.capacity()
+        self.out.capacity()
+            + self.splices.bytes()
+            + self.held_bytes
+            + outstanding
+            + session
+            + self.pushed.capacity()
     }
 
     /// Whether so many replies more may be awaited.
@@ -526,7 +623,11 @@ fn take_reply(
         }
         Outstanding::Doomed(error) if session.awaits_keys() => session.keys_answered(error.into()),
         Outstanding::Doomed(error) => out.extend_from_slice(&error),
-        Outstanding::Muted | Outstanding::Came(_) | Outstanding::Guarded(_) => {}
+        Outstanding::Muted
+        | Outstanding::Came(_)
+        | Outstanding::Short(..)
+        | Outstanding::Shared(_)
+        | Outstanding::Guarded(_) => {}
         Outstanding::Version { mut watched, last } => {
             let mut version = Vec::new();
             write(&mut version);

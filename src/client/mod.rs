@@ -12,10 +12,12 @@ mod connection;
 mod read_window;
 mod request;
 mod source_link;
+mod splices;
 mod view;
 
 pub use blocking::Wait;
 pub use connection::{Client, Clients, PendingCensus};
 pub use request::{Commands, Flow, NOBODY, Request, answer, write_command};
 pub use source_link::{FollowReport, replica_fields, replica_role, source_fields};
+pub use splices::Splices;
 pub use view::ClientView;

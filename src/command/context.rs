@@ -5,9 +5,9 @@ use std::sync::Arc;
 use crate::acl::User;
 use crate::catalog::{Catalog, Change};
 use crate::keyspace::{
-    ChangeSink, Database, EntryMut, EntryRef, Keyspace, StringMut, ValueMut, WriteHandle,
+    AHEAD, ChangeSink, Database, EntryMut, EntryRef, Keyspace, StringMut, ValueMut, WriteHandle,
 };
-use crate::resp::Error;
+use crate::resp::{Args, Error};
 use crate::slot::{shard_of, slot_of};
 use crate::value::{StringRef, Structure, Value};
 
@@ -96,6 +96,17 @@ impl Context<'_> {
     #[inline]
     pub fn database(&self) -> &Database {
         self.keyspace.db(self.db)
+    }
+
+    /// Prefetches the next keys of a multi-key command when its turn comes to key `number`, counted from 0. Every
+    /// `step`th argument is a key.
+    #[inline]
+    pub fn prefetch(&self, args: Args<'_>, number: usize, step: usize) {
+        let first = 1 + number * step;
+        if number.is_multiple_of(AHEAD) && args.len() > first + 2 * step {
+            let keys = args.iter_from(first).step_by(step);
+            self.keyspace.prefetch(keys.map(|key| (self.db as u8, key)));
+        }
     }
 
     /// The gate for changes to the selected database.

@@ -5,8 +5,8 @@
 //! whichever node it is sent to.
 //!
 //! A script may touch keys that it does not name, unless `script-undeclared-keys` says otherwise
-//! ([`Undeclared`]). So the shards that it does not name wait at its position ([`reach`]). They do so as
-//! well where `EVAL` brings a script that the catalog does not have yet: every shard keeps it.
+//! ([`Undeclared`]). So the shards that it does not name wait at its position ([`reach`]), unless its code shows that
+//! it does not (`confinement.rs`). They also wait if `EVAL` brings a new script: every shard keeps it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,7 +19,7 @@ use super::context::Context;
 use super::custom;
 use super::families::script::functions::flags_of;
 use super::families::script::limits;
-use super::families::script::scripts::sha_of;
+use super::families::script::scripts::Sha;
 use super::families::scripting::EVAL_RO;
 use super::replicaof::READ_ONLY;
 use super::script_calls::{Allowed, Calls, Inner};
@@ -40,7 +40,7 @@ pub fn skip_scripts_of(index: u64) {
 /// so somebody else has to keep it, by [`KEEP`](super::families::scripting::KEEP).
 pub fn brings_new(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "eval" | "eval_ro")
-        && catalog.script(sha_of(args.get(1)).as_bytes()).is_none()
+        && catalog.script(Sha::of(args.get(1)).as_bytes()).is_none()
 }
 
 /// Which keys a command of this family may touch besides those that it names.
@@ -83,11 +83,11 @@ pub(super) fn run(
     let is_function = spec.name.starts_with("fcall");
     let is_read_only = spec.flags.has(Flags::READONLY);
     let count = keys_of(args, is_function)?;
-    let keys: Vec<&[u8]> = args.iter_from(3).take(count).collect();
-    let rest: Vec<&[u8]> = args.iter_from(3 + count).collect();
+    let words: Vec<&[u8]> = args.iter_from(3).collect();
+    let (keys, rest) = words.split_at(count);
     let input = Input {
-        keys: &keys,
-        args: &rest,
+        keys,
+        args: rest,
         seed: context.rng.number(),
         protocol: protocol(context),
         limits: limits(context.catalog),
@@ -95,7 +95,7 @@ pub(super) fn run(
     // What holds the script must outlive its calls, which may change the catalog.
     let revised = context.revised.clone();
     let catalog = revised.as_deref().unwrap_or(context.catalog);
-    let allowed = Allowed::of(catalog, context, &keys);
+    let allowed = Allowed::of(catalog, context, keys);
     tracing::debug!("running a script at entry {index}");
     if is_function {
         let found = catalog.function(args.get(1));
@@ -121,8 +121,8 @@ pub(super) fn run(
     }
     let is_known = spec.name.starts_with("evalsha");
     let sha = match is_known {
-        true => String::from_utf8_lossy(args.get(1)).to_ascii_lowercase(),
-        false => sha_of(args.get(1)),
+        true => Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?,
+        false => Sha::of(args.get(1)),
     };
     let kept = catalog.script(sha.as_bytes());
     let body = match kept {
@@ -151,7 +151,7 @@ pub(super) fn run(
         return Err(MEMORY_FULL);
     }
     let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
-    outcome(lua::run(&sha, body, &input, &mut calls))
+    outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
 
 /// Checks a script that declares flags, but not `no-writes`, before it runs.

@@ -15,6 +15,7 @@
 //! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the table, and look-up in it |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
 //! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
+//! | `split.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
 //! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, from the table |
 //! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the table |
 //!
@@ -24,6 +25,7 @@
 mod access;
 mod blocking;
 pub mod census;
+mod confinement;
 mod context;
 pub mod custom;
 mod eval;
@@ -54,6 +56,7 @@ mod script_cost;
 pub mod secret;
 mod side_effects;
 mod spec;
+mod split;
 mod syntax;
 mod table;
 mod tips;
@@ -65,6 +68,7 @@ pub mod user_show;
 
 pub use access::Access;
 pub use blocking::Waits;
+pub use confinement::{Confinement, ScriptName};
 pub use context::{Context, Rng};
 pub use eval::{brings_new, skip_scripts_of};
 pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script};
@@ -88,14 +92,15 @@ pub use replicaof::{
     replica_refusal,
 };
 pub use resolve::{by_full_name, resolve};
-pub use runner::{At, Listener, run, run_owned, run_read};
+pub use runner::{At, Listener, run, run_owned, run_queued, run_read};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
 };
+pub use split::Split;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{
-    CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, queued_command, run_transaction,
-    write_watched,
+    CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, each_place_without_catalog,
+    queued_command, run_transaction, write_watched,
 };
 pub use user_change::{DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted};
 pub use user_names::{user_or_nobody, users};

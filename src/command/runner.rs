@@ -109,6 +109,17 @@ pub fn run_owned<L: Listener>(
     reply
 }
 
+/// Runs one queued command of a transaction whose commands run on their own shards.
+pub fn run_queued<L: Listener>(
+    context: &mut Context<'_>,
+    spec: &'static Spec,
+    db: u8,
+    args: Args<'_>,
+    listener: &mut L,
+) -> Reply<'static> {
+    Inside(listener).run(context, spec, db, args)
+}
+
 /// Runs a command that changes nothing, so that there is nothing to tell.
 #[inline]
 pub fn run_read<'k>(spec: &Spec, context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

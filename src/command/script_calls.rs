@@ -53,15 +53,17 @@ pub(super) enum Allowed<'a> {
 impl<'a> Allowed<'a> {
     /// What the catalog says of a script that names `keys`, and what is at hand for it.
     pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> Allowed<'a> {
-        // A read that was sent to one shard has no other at hand, whatever has become of the setting.
+        // A confined script has no other shard at hand. Its proof says that it needs none.
         let is_alone = context.others.is_empty() && context.shards > 1;
         if catalog.is_eventual(context.db) {
             return Allowed::Named(context.db as u8, keys);
         }
         match catalog.undeclared_keys() {
             Undeclared::All if !is_alone => Allowed::All,
-            Undeclared::Slot => Allowed::Slots(keys.iter().map(|key| slot_of(key)).collect()),
-            _ => Allowed::Named(context.db as u8, keys),
+            Undeclared::All | Undeclared::Slot => {
+                Allowed::Slots(keys.iter().map(|key| slot_of(key)).collect())
+            }
+            Undeclared::None => Allowed::Named(context.db as u8, keys),
         }
     }
 

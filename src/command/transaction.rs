@@ -138,6 +138,26 @@ pub fn each_place(
     args: Args<'_>,
     each: &mut dyn FnMut(u8, &[u8]),
 ) -> Reach {
+    places(Some(catalog), spec, db, args, each)
+}
+
+/// As [`each_place`], for a command whose log position is not known yet: a script may touch any key.
+pub fn each_place_without_catalog(
+    spec: &Spec,
+    db: u8,
+    args: Args<'_>,
+    each: &mut dyn FnMut(u8, &[u8]),
+) -> Reach {
+    places(None, spec, db, args, each)
+}
+
+fn places(
+    catalog: Option<&Catalog>,
+    spec: &Spec,
+    db: u8,
+    args: Args<'_>,
+    each: &mut dyn FnMut(u8, &[u8]),
+) -> Reach {
     if replicaof::is_following(spec) {
         return Reach::All;
     }
@@ -163,7 +183,9 @@ pub fn each_place(
         }
         return match spec.route {
             Route::ReadAll(_) | Route::WriteAll(_) => Reach::All,
-            _ if spec.group == Group::Scripting => eval::reach(catalog, spec, args),
+            _ if spec.group == Group::Scripting => {
+                catalog.map_or(Reach::All, |catalog| eval::reach(catalog, spec, args))
+            }
             _ => reach,
         };
     }
@@ -172,7 +194,7 @@ pub fn each_place(
     let mut reach = Reach::Named;
     for queued in args.iter_from(2) {
         if let Some((spec, db, args)) = queued_command(queued, &mut spans) {
-            reach = reach.max(each_place(catalog, spec, db, args, each));
+            reach = reach.max(places(catalog, spec, db, args, each));
         }
     }
     reach

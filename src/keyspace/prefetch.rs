@@ -4,6 +4,7 @@
 //! command costs. Where several commands are at hand at once (a pipeline, an entry of the log), the
 //! buckets of all are asked for before the first one runs, then their entries: the misses overlap.
 
+use super::Keyspace;
 use super::database::Database;
 use super::table::Hash64;
 
@@ -25,5 +26,20 @@ impl Database {
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
         self.table().ask_for_entry(hash);
+    }
+}
+
+impl Keyspace {
+    /// Prefetches the first [`AHEAD`] of these keys, each with its database.
+    #[inline]
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
+        let mut asked = [None; AHEAD];
+        for (place, (db, key)) in asked.iter_mut().zip(keys) {
+            let database = self.databases.get(usize::from(db));
+            *place = database.map(|database| (database, database.prefetch_bucket(key)));
+        }
+        for (database, hash) in asked.into_iter().flatten() {
+            database.prefetch_entry(hash);
+        }
     }
 }

@@ -41,6 +41,18 @@ impl Propagated {
         self.commands.push(Place { version, db, end });
     }
 
+    /// Adds a command that is encoded already.
+    pub fn put_encoded(&mut self, version: Version, db: u8, command: &[u8]) {
+        self.bytes.extend_from_slice(command);
+        let end = self.bytes.len();
+        self.commands.push(Place { version, db, end });
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.commands.clear();
+    }
+
     /// The commands of one mutation, from number `at` on, each with its database.
     pub fn mutation_at(&self, at: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
         let rest = self.commands.get(at..).unwrap_or_default();

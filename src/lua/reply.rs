@@ -209,6 +209,7 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
         Reply::Simple(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text.as_bytes())),
         Reply::Int(value) => lua.push_number(*value as f64),
         Reply::Bulk(bytes) => lua.push_bytes(bytes),
+        Reply::Shared(bytes) => lua.push_bytes(bytes),
         Reply::BulkInt(value) => lua.push_bytes(itoa::Buffer::new().format(*value).as_bytes()),
         Reply::Double(value) if resp3 => push_pair(lua, "double", |lua| lua.push_number(*value)),
         Reply::Double(value) => push_text(lua, format_double(*value)),

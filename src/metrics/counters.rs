@@ -35,6 +35,8 @@ pub struct Counters {
     /// Completed receives and sends.
     pub socket_reads: u64,
     pub socket_writes: u64,
+    /// Messages from other cores, each of which carries a batch.
+    pub core_messages: u64,
     /// Keys that reads found, and did not.
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
@@ -75,6 +77,7 @@ impl Counters {
             output_bytes,
             socket_reads,
             socket_writes,
+            core_messages,
             keyspace_hits,
             keyspace_misses,
             keys_expired,
@@ -103,6 +106,7 @@ impl Counters {
         self.output_bytes += output_bytes;
         self.socket_reads += socket_reads;
         self.socket_writes += socket_writes;
+        self.core_messages += core_messages;
         self.keyspace_hits += keyspace_hits;
         self.keyspace_misses += keyspace_misses;
         self.keys_expired += keys_expired;
@@ -201,6 +205,13 @@ impl CoreMetrics {
             self.turn.spend(ns * weight);
             ns / 1000
         })
+    }
+
+    /// Counts a command that ran in pieces, which took `ns` together.
+    #[inline]
+    pub fn ran_split(&mut self, id: u16, ns: u64) {
+        self.counters.commands_processed += 1;
+        self.commands.ran(id, false, Some((ns, 1)));
     }
 
     /// Adds what another core counted. O(commands x places of a histogram): for `INFO`, not for a

@@ -240,6 +240,7 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("total_error_replies", counters.errors_replied)
         .add("total_reads_processed", counters.socket_reads)
         .add("total_writes_processed", counters.socket_writes)
+        .add("total_core_messages", counters.core_messages)
         .add("pubsub_channels", rates.listened[0])
         .add("pubsub_patterns", rates.listened[1])
         .add("pubsubshard_channels", rates.listened[2])

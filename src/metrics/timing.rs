@@ -31,6 +31,12 @@ impl Timing {
         weight: 0,
     };
 
+    /// Of a command that is timed in any case.
+    #[inline]
+    pub fn now() -> Timing {
+        Timing::begin(false, &mut 0)
+    }
+
     /// The timing of the next command; `number` counts the short ones. Every command that may take
     /// longer is timed.
     #[inline]

@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use crate::keyspace::Propagated;
-use crate::merge::Merge;
+use crate::merge::{Batch, Merge};
 use crate::resp::{Args, Decoder, encode_command};
 
 /// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
@@ -110,15 +110,23 @@ impl Joining {
     /// What is there up to a log index, as those who follow read it.
     fn write(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        self.merge.drain(upto, |_, part, at| {
+        let mut put = |mutation: &Propagated| match mutation.mutation_at(0) {
+            commands if commands.len() < 2 => put_each(commands, &mut self.db, &mut out),
+            commands => put_mutation(commands, &mut self.db, &mut out),
+        };
+        // A mutation that ran in pieces has commands from several shards.
+        let mut mutation = Propagated::default();
+        self.merge.drain(upto, |version, part, at| {
+            if mutation.version_at(0) != Some(version) {
+                put(&mutation);
+                mutation.clear();
+            }
             let commands = part.mutation_at(at);
             let count = commands.len();
-            match count {
-                1 => put_each(commands, &mut self.db, &mut out),
-                _ => put_mutation(commands, &mut self.db, &mut out),
-            }
+            commands.for_each(|(db, command)| mutation.put_encoded(version, db, command));
             at + count
         });
+        put(&mutation);
         out
     }
 }
@@ -261,6 +269,16 @@ mod tests {
                 format!("MULTI SET a b HSET h f v EXEC {expiry} MULTI {next} SET a c EXEC")
             );
         }
+    }
+
+    #[test]
+    fn the_pieces_of_a_mutation_are_one_transaction() {
+        let mut joining = Joining::new(2);
+        joining.mark(0);
+        let first = part(0, 1, &[(at(1, 0), 0, "a"), (at(1, 1), 0, "c")]);
+        assert!(joining.take(first).is_empty());
+        let joined = joining.take(part(1, 1, &[(at(1, 0), 0, "b")]));
+        assert_eq!(shown(joined), ["MULTI SELECT 0 a b EXEC SELECT 0 c 1"]);
     }
 
     #[test]

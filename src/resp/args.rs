@@ -37,6 +37,12 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// Where the arguments are in [`Args::buffer`].
+    #[inline]
+    pub fn spans(&self) -> &'a [Span] {
+        self.spans
+    }
+
     /// Arguments over `buffer`; every span lies within it.
     pub fn new(buffer: &'a [u8], spans: &'a [Span]) -> Self {
         Args { buffer, spans }

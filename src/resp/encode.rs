@@ -27,6 +27,7 @@ fn encode_rare(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     let resp3 = protocol == Protocol::Resp3;
     match reply {
         Reply::Ok | Reply::Bulk(_) | Reply::Int(_) => encode(reply, protocol, out),
+        Reply::Shared(bytes) => encode_bulk(bytes, out),
         Reply::Simple(text) => line(b'+', text.as_bytes(), out),
         Reply::BulkInt(value) => {
             encode_bulk(itoa::Buffer::new().format(*value).as_bytes(), out);
@@ -80,6 +81,11 @@ pub fn encode_bulk(bytes: &[u8], out: &mut Vec<u8>) {
     header(b'$', bytes.len() as i64, out);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
+}
+
+/// `$<length>\r\n`, the bytes and their line end to follow.
+pub fn encode_bulk_header(length: usize, out: &mut Vec<u8>) {
+    header(b'$', length as i64, out);
 }
 
 /// `:<value>\r\n`

@@ -18,7 +18,8 @@ mod reply;
 pub use args::{Args, OwnedArgs, Span};
 pub use decode::{Decoded, Decoder, ProtocolError};
 pub use encode::{
-    Protocol, encode, encode_array_header, encode_bulk, encode_command, encode_error, encode_int,
+    Protocol, encode, encode_array_header, encode_bulk, encode_bulk_header, encode_command,
+    encode_error, encode_int,
 };
 pub use number::{format_double, parse_double, parse_int};
 pub use parse::{Token, parse, reply_bytes, reply_line};

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use crate::glob::Refused;
 
 /// One reply. It may borrow from the keyspace (`'a`), so that a value goes from the table to the
@@ -15,6 +17,8 @@ pub enum Reply<'a> {
     Int(i64),
     /// A bulk string.
     Bulk(Cow<'a, [u8]>),
+    /// A bulk string that a connection can send by reference. [`Reply::into_owned`] makes a plain one of it.
+    Shared(&'a Bytes),
     /// A bulk string that is the decimal form of a number.
     BulkInt(i64),
     /// A score: a RESP3 double, a bulk string in RESP2.
@@ -84,7 +88,11 @@ impl<'a> Reply<'a> {
     /// Whether it takes a while to write this value, which is one, to a connection.
     #[inline]
     pub fn is_long(&self) -> bool {
-        matches!(self, Reply::Bulk(bytes) if bytes.len() >= LONG_BYTES)
+        match self {
+            Reply::Bulk(bytes) => bytes.len() >= LONG_BYTES,
+            Reply::Shared(bytes) => bytes.len() >= LONG_BYTES,
+            _ => false,
+        }
     }
 
     /// A bulk string that borrows.
@@ -127,6 +135,7 @@ impl<'a> Reply<'a> {
             Reply::Simple(text) => Reply::Simple(text),
             Reply::Int(value) => Reply::Int(value),
             Reply::Bulk(bytes) => Reply::Bulk(Cow::Owned(bytes.into_owned())),
+            Reply::Shared(bytes) => Reply::bulk_owned(bytes.to_vec()),
             Reply::BulkInt(value) => Reply::BulkInt(value),
             Reply::Double(value) => Reply::Double(value),
             Reply::Bool(value) => Reply::Bool(value),

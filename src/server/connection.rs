@@ -64,7 +64,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(transport: Transport, client: Client) -> Self {
+    pub fn new(transport: Transport, mut client: Client) -> Self {
+        // Encryption copies anyway.
+        client.takes_splices = transport.session.is_none();
         Connection {
             transport,
             client,
@@ -241,6 +243,7 @@ impl Connection {
         self.waiting = false;
         self.drop_input();
         self.client.out = Vec::new();
+        self.client.splices.clear();
         (self.client.feed, self.client.replica) = (None, None);
     }
 
@@ -261,7 +264,10 @@ impl Connection {
     /// Sends what was written. Answers whether it did: see [`Transport::send`].
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64) -> bool {
-        self.phase != Phase::Broken && self.transport.send(ring, id, &mut self.client.out)
+        self.phase != Phase::Broken
+            && self
+                .transport
+                .send(ring, id, &mut self.client.out, &mut self.client.splices)
     }
 
     /// For how long the client has asked for nothing, though it is there to ask and nothing kept it

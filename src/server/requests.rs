@@ -101,7 +101,9 @@ impl Requests {
                     &bytes[at + taken..]
                 };
                 let args = Args::new(buffer, spans);
-                let flow = if client.out.len() > output_max || engine.is_turn_over() {
+                let flow = if client.out.len() + client.splices.bytes() > output_max
+                    || engine.is_turn_over()
+                {
                     Flow::Wait
                 } else {
                     engine.dispatch(client, id, &request.resolved, args)

@@ -7,8 +7,9 @@
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
+use crate::client::Splices;
 use crate::limits::SEALED_BYTES_MAX;
-use crate::rt::Ring;
+use crate::rt::ring::{Gather, Ring};
 use crate::rt::socket::Socket;
 use crate::tls::Session;
 
@@ -25,6 +26,8 @@ pub struct Transport {
     sealed: usize,
     /// Bytes handed to the kernel, and how many of them it took.
     sending: Vec<u8>,
+    splices: Splices,
+    gather: Option<Box<Gather>>,
     sent: usize,
     send_under_way: bool,
     pub receive_under_way: bool,
@@ -38,6 +41,8 @@ impl Transport {
             content: Vec::new(),
             sealed: 0,
             sending: Vec::new(),
+            splices: Splices::default(),
+            gather: None,
             sent: 0,
             send_under_way: false,
             receive_under_way: false,
@@ -57,7 +62,7 @@ impl Transport {
     /// Moves what was written to where it is sent from, and sends it. Answers whether it did: there
     /// may be nothing, or a send is under way.
     #[inline]
-    pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>) -> bool {
+    pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>, splices: &mut Splices) -> bool {
         if self.send_under_way || out.is_empty() {
             return false;
         }
@@ -71,6 +76,9 @@ impl Transport {
         self.sending.clear();
         self.sending.shrink_to(BUFFER_BYTES_KEPT);
         std::mem::swap(&mut self.sending, out);
+        if !splices.is_empty() {
+            std::mem::swap(&mut self.splices, splices);
+        }
         self.sent = 0;
         self.send_rest(ring, id);
         true
@@ -98,6 +106,12 @@ impl Transport {
 
     fn send_rest(&mut self, ring: &Ring, id: u64) {
         self.send_under_way = true;
+        if !self.splices.is_empty() {
+            let slices = self.splices.slices(&self.sending, self.sent);
+            let gather = self.gather.get_or_insert_default();
+            // SAFETY: as below, for `splices` and `gather` too.
+            return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, gather, id) };
+        }
         // SAFETY: `sending` is not touched while a send is under way, and the connection, boxed, is
         // kept until its completion was seen.
         unsafe { ring.send(self.socket.as_raw_fd(), &self.sending[self.sent..], id) };
@@ -117,7 +131,12 @@ impl Transport {
     ) -> io::Result<bool> {
         self.send_under_way = false;
         self.sent += result?;
-        if self.sent < self.sending.len() && goes_on {
+        if !self.splices.is_empty() && self.sent == self.sending.len() + self.splices.bytes() {
+            // The values may have been deleted meanwhile.
+            self.splices.clear();
+            self.sent = self.sending.len();
+        }
+        if self.sent < self.sending.len() + self.splices.bytes() && goes_on {
             self.send_rest(ring, id);
         } else if goes_on {
             self.seal(ring, id);
@@ -127,7 +146,7 @@ impl Transport {
 
     /// Bytes that the client has not taken.
     pub fn unsent_bytes(&self) -> usize {
-        self.sending.len() - self.sent + self.content.len() - self.sealed
+        self.sending.len() + self.splices.bytes() - self.sent + self.content.len() - self.sealed
     }
 
     /// Bytes that its buffer takes.
@@ -136,7 +155,7 @@ impl Transport {
             .session
             .as_ref()
             .map_or(0, |session| session.capacity());
-        self.sending.capacity() + self.content.capacity() + session
+        self.sending.capacity() + self.splices.bytes() + self.content.capacity() + session
     }
 
     pub fn is_sending(&self) -> bool {
@@ -148,6 +167,7 @@ impl Transport {
         if !self.send_under_way {
             (self.sending, self.sent) = (Vec::new(), 0);
             (self.content, self.sealed) = (Vec::new(), 0);
+            (self.splices, self.gather) = Default::default();
         }
     }
 
@@ -176,6 +196,7 @@ impl Drop for Transport {
     fn drop(&mut self) {
         if self.send_under_way {
             std::mem::forget(std::mem::take(&mut self.sending));
+            std::mem::forget((std::mem::take(&mut self.splices), self.gather.take()));
         }
     }
 }

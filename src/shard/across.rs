@@ -6,23 +6,25 @@ use crate::command::{
 use crate::keyspace::{Keyspace, Lent};
 use crate::limits::CROSS_SHARD_KEY_NS;
 use crate::resp::{Args, Reply};
-use crate::slot::{shard_of, slot_of};
+use crate::slot::{ShardSet, shard_of, slot_of};
 
 use super::execute::{Command, Ear, Host, Means, answer};
 use super::gathered::runs_anywhere;
 use super::heard::Heard;
-use super::loan::{Loan, LoanId, ShardMessage};
+use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
 use super::worker::{Shard, Step};
 
 /// A key and its database.
 type NamedKey = (u8, Vec<u8>);
 
 impl Shard {
-    /// A command without a slot of its own: finds out which shards take part.
-    pub(super) fn step_over_shards(&mut self, command: &Command<'_>, host: &mut impl Host) -> Step {
-        if Some(command.id) <= self.passed {
-            return Step::Done;
-        }
+    /// A command that needs loans, or whose shards follow from its position. The plan may have chosen the `coordinator`.
+    pub(super) fn step_over_shards(
+        &mut self,
+        command: &Command<'_>,
+        coordinator: Option<usize>,
+        host: &mut impl Host,
+    ) -> Step {
         let mut spans = Vec::new();
         let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
             self.fault = Some(
@@ -34,24 +36,28 @@ impl Shard {
             self.give_back(None, host);
             return self.step_everywhere(command, args, combine, host);
         }
-        let mut places: Vec<(usize, u8, Vec<u8>)> = Vec::new();
+        if self.gathered.is_some() && runs_anywhere(command.spec) {
+            return self.run_on_all(command, host);
+        }
+        let (mut involved, mut first) = (ShardSet::default(), None);
+        let (mut own, mut keys): (Vec<NamedKey>, u64) = (Vec::new(), 0);
         let (db, catalog) = (command.head.db, &self.catalog);
         let reach = each_place(catalog, command.spec, db, args, &mut |db, key| {
-            places.push((shard_of(slot_of(key), self.shards), db, key.to_vec()));
+            let shard = shard_of(slot_of(key), self.shards);
+            involved.insert(shard);
+            first.get_or_insert(shard);
+            keys += 1;
+            if shard == self.id {
+                own.push((db, key.to_vec()));
+            }
         });
-        host.charge(places.len() as u64 * CROSS_SHARD_KEY_NS);
-        let mut coordinator = places.first().map_or(0, |place| place.0);
-        let mut involved: Vec<usize> = places
-            .iter()
-            .map(|place| place.0)
-            .chain([coordinator])
-            .collect();
-        involved.sort_unstable();
-        involved.dedup();
+        host.charge(keys * CROSS_SHARD_KEY_NS);
+        let mut coordinator = coordinator.or(first).unwrap_or(0);
+        involved.insert(coordinator);
         // Keys that nobody can name yet cannot be lent one by one.
         let all = reach == Reach::All || (reach == Reach::Slot && involved.len() > 1);
         if all {
-            involved = (0..self.shards).collect();
+            involved = ShardSet::all(self.shards);
             if runs_anywhere(command.spec) {
                 coordinator = 0;
             }
@@ -59,14 +65,11 @@ impl Shard {
         if !all || coordinator != self.id {
             self.give_back(None, host);
         }
-        if !involved.contains(&self.id) {
+        if !involved.contains(self.id) {
             return Step::Done;
         }
-        let own = places.iter().filter(|place| place.0 == self.id);
-        if own
-            .clone()
-            .any(|(_, db, key)| self.lent.contains(&(*db, key.clone())))
-            || (reach > Reach::Named && !self.lent.is_empty())
+        if !self.lent.is_empty()
+            && (reach > Reach::Named || own.iter().any(|key| self.lent.contains(key)))
         {
             return Step::Stalled;
         }
@@ -82,9 +85,10 @@ impl Shard {
             Loan::Whole(Box::new(std::mem::replace(&mut self.keyspace, empty)))
         } else {
             let mut lent: Vec<Lent> = Vec::new();
-            for (_, db, key) in own {
-                if self.lent.insert((*db, key.clone())) {
-                    lent.push(Lent::take(&mut self.keyspace, *db, key));
+            for key in own {
+                if !self.lent.contains(&key) {
+                    lent.push(Lent::take(&mut self.keyspace, key.0, &key.1));
+                    self.lent.insert(key);
                 }
             }
             Loan::Keys(lent)
@@ -143,7 +147,7 @@ impl Shard {
         match loan {
             Loan::Keys(lent) => {
                 for one in lent {
-                    self.lent.remove(&(one.db, one.key.clone()));
+                    self.lent.remove(&KeyRef(one.db, &one.key));
                     one.put(&mut self.keyspace);
                 }
             }

@@ -86,6 +86,11 @@ impl Shard {
     /// which may be now.
     pub(super) fn end_hold(&mut self, id: CommandId, then: Then, host: &mut impl Host) {
         self.waiting.holds.follow(id, then);
+        self.release_hold(id, host);
+    }
+
+    /// One less is waited for by the command at `id`.
+    pub(super) fn release_hold(&mut self, id: CommandId, host: &mut impl Host) {
         self.calm(vec![Cause { shard: self.id, id }], host);
     }
 

@@ -1,7 +1,7 @@
 //! What the log hands to the shards.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -9,6 +9,8 @@ use crate::checkpoint::{Feeder, SnapshotReader};
 use crate::keyspace::OrderSlice;
 use crate::limits::CORES_MAX;
 use crate::resp::Protocol;
+
+use super::plan::{Plan, Routing};
 
 /// One committed entry, or a position between two entries at which reads run.
 pub struct Delivery {
@@ -41,6 +43,29 @@ pub struct Part {
     pub commands: Range<usize>,
     /// What the node that proposed them knows besides.
     pub local: Option<Arc<Local>>,
+    /// Unless `local` has it.
+    plan: OnceLock<Box<Plan>>,
+}
+
+impl Part {
+    pub fn new(commands: Range<usize>, local: Option<Arc<Local>>) -> Part {
+        Part {
+            commands,
+            local,
+            plan: OnceLock::new(),
+        }
+    }
+
+    /// Its plan, made on first use unless its core has made it. `payload` is the entry's.
+    #[inline]
+    pub(super) fn plan(&self, payload: &[u8], routing: Routing) -> &Plan {
+        let local = self.local.as_deref();
+        let make = || Box::new(Plan::new(&payload[self.commands.clone()], local, routing));
+        match local.and_then(|local| local.plan.as_deref()) {
+            Some(plan) => plan,
+            None => self.plan.get_or_init(make),
+        }
+    }
 }
 
 /// What the node that proposed a batch keeps of it: whom to answer, and the reads in between.
@@ -61,6 +86,8 @@ pub struct Local {
     pub callers: Vec<Caller>,
     /// The reads as mutations, not part of the log.
     pub reads: Vec<u8>,
+    /// Which shard runs what, if the node has several.
+    pub plan: Option<Box<Plan>>,
 }
 
 impl Local {
@@ -79,6 +106,7 @@ impl Local {
                 .copied()
                 .collect(),
             reads: self.reads.clone(),
+            plan: None,
         }
     }
 }

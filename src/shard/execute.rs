@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
@@ -10,10 +12,11 @@ use crate::command::{
 };
 use crate::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
 use crate::metrics::Timing;
-use crate::resp::{Args, Protocol, Reply, encode};
+use crate::resp::{Args, Protocol, Reply, encode, encode_bulk};
 use crate::value::Digest;
+use crate::version::Version;
 
-use super::delivery::{Caller, Delivery, Local, WaiterId};
+use super::delivery::{Caller, Delivery, Local, Part, WaiterId};
 use super::loan::{LoanId, ShardMessage};
 use super::worker::Shard;
 
@@ -21,6 +24,11 @@ use super::worker::Shard;
 pub trait Host: Listener {
     /// Answers `caller` of a batch that core `origin` proposed: `write` appends the encoded reply.
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>));
+
+    /// As [`Host::reply`], with a bulk string that may be sent by reference.
+    fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
+        self.reply(origin, caller, &mut |out| encode_bulk(value, out));
+    }
 
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
@@ -74,6 +82,23 @@ pub trait Host: Listener {
         timing: Timing,
         reply: &Reply<'_>,
     );
+
+    /// This shard has run its piece of a command, with these arguments. Returns the nanoseconds that it took.
+    fn ran_piece(
+        &mut self,
+        _spec: &Spec,
+        _args: Args<'_>,
+        _caller: Option<&Caller>,
+        _timing: Timing,
+    ) -> u64 {
+        0
+    }
+
+    /// Counts the command at the start of `bytes`, whose pieces took `ns` together.
+    fn ran_split(&mut self, _spec: &Spec, _bytes: &[u8], _caller: Option<&Caller>, _ns: u64) {}
+
+    /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::is_turn_over`].
+    fn wrote_bytes(&mut self, _bytes: usize) {}
 
     /// The command of `caller` waits for its keys from now on, as `waiter` of this shard. False where the
     /// client is known to be gone, and nobody waits. `may_end_now`: it runs once more at once.
@@ -158,7 +183,32 @@ impl<H: Host> Listener for Ear<'_, H> {
     }
 }
 
-impl Command<'_> {
+impl<'d> Command<'d> {
+    /// A command of a delivery, after `ordinal` others of which `writes` are in the log.
+    #[inline]
+    pub fn logged(
+        delivery: &Delivery,
+        part: &'d Part,
+        (ordinal, writes): (u32, u32),
+        caller: Option<&'d Caller>,
+        (head, spec, bytes): (mutation::Head, &'static Spec, &'d [u8]),
+    ) -> Command<'d> {
+        let local = part.local.as_deref();
+        Command {
+            spec,
+            head,
+            bytes,
+            caller,
+            origin: local.map_or(0, |local| local.origin),
+            local,
+            id: (delivery.id, ordinal),
+            now_ms: delivery.now_ms,
+            is_legacy: crate::legacy::raft::is_entry(&delivery.payload),
+            seed: delivery.seed ^ u64::from(writes) << 32,
+            version: Version::new(delivery.index, writes.into()).0,
+        }
+    }
+
     /// What the command draws from: `own`, which its shard keeps, where it is a read, so that no two
     /// draw the same; else `logged`, of the entry's seed, so that every replica draws the same.
     #[inline]
@@ -275,10 +325,12 @@ pub(super) fn answer(
 ) {
     // To write a long reply is part of the command's time.
     let timing = timing.or_now(reply.is_long());
-    if let Some(caller) = command.caller {
-        host.reply(command.origin, caller, &mut |out| {
+    match (command.caller, reply) {
+        (Some(caller), Reply::Shared(value)) => host.reply_shared(command.origin, caller, value),
+        (Some(caller), _) => host.reply(command.origin, caller, &mut |out| {
             encode(reply, caller.protocol, out)
-        });
+        }),
+        (None, _) => {}
     }
     host.ran(command.spec, args, command.caller, timing, reply);
 }

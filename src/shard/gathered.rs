@@ -34,6 +34,13 @@ pub(super) fn runs_anywhere(spec: &Spec) -> bool {
 }
 
 impl Shard {
+    /// Whether all keyspaces are here, and no other command comes between the last one that ran on them and `id`.
+    #[inline]
+    pub(super) fn continues_gathered(&self, id: LoanId) -> bool {
+        let through = self.gathered.as_ref().map(|gathered| gathered.through);
+        through.is_some_and(|through| id == (through.0, through.1 + 1))
+    }
+
     /// Runs a command that may touch any key, once every keyspace is here.
     pub(super) fn run_on_all(&mut self, command: &Command<'_>, host: &mut impl Host) -> Step {
         let mut gathered = match self.gathered.take() {

@@ -7,10 +7,21 @@ use crate::keyspace::{Keyspace, Lent};
 use crate::resp::Reply;
 
 use super::delivery::CommandId;
+use super::pieces::Results;
 use super::waiting::{News, Word};
 
 /// Names a loan by the command that it is for.
 pub type LoanId = CommandId;
+
+/// A database and a key, to look up a lent one without a copy.
+#[derive(Hash)]
+pub(super) struct KeyRef<'k>(pub u8, pub &'k [u8]);
+
+impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
+    fn equivalent(&self, key: &(u8, Vec<u8>)) -> bool {
+        self.0 == key.0 && self.1 == key.1
+    }
+}
 
 /// What a participant lends.
 pub enum Loan {
@@ -48,6 +59,8 @@ pub enum ShardMessage {
     },
     /// Coordinator to participants: all have run; go on.
     Release { id: LoanId },
+    /// To a batch's collector: the results of the sender's pieces.
+    Results(Box<Results>),
     /// Of those who wait for keys.
     Waiting(News),
 }

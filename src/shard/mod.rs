@@ -1,19 +1,18 @@
 //! A shard: hosts a keyspace on a core and runs commands on it in the order of the log.
 //!
-//! Deliveries come in log order, the same ones to every shard of a node; each shard runs what
-//! belongs to it. A command whose keys lie on several shards runs on one of them, the coordinator
-//! (the shard of its first key): when the others come to that position they lend it the keys (the
-//! entries move), and get them home when it is through. A command that names keys only while it runs
-//! is lent every shard's whole keyspace, of which only a pointer moves: the other shards then do
-//! nothing until it is through, neither writes nor reads. Scripts that follow each other run on one such loan
-//! (`gathered.rs`).
+//! Deliveries come in log order. With several shards, each batch has a plan (`plan.rs`), and a shard runs only its own
+//! worklist of it (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
+//! - **In pieces** (`pieces.rs`), if the keys are independent: `MGET`, `MSET`, `DEL`, most transactions.
+//! - **On lent keys** (`across.rs`), if they are not. When the other shards reach its position, they move the keys'
+//!   entries to one shard, the coordinator, and get them back afterwards.
+//! - **On all keyspaces** (`gathered.rs`), if it names keys only while it runs. Only a pointer moves, and the other
+//!   shards serve nothing meanwhile. Consecutive scripts share one such loan.
 //!
 //! Invariants
-//! - Every shard goes through the same deliveries in the same order; a loan is asked for by
-//!   nobody: it follows from the position. So the earliest unfinished command always has all its
-//!   loans under way, and no shards wait for each other in a circle.
-//! - While a key is lent, whatever touches it waits: later deliveries and reads alike. That is
-//!   what makes a command over several shards one point in time for every reader.
+//! - Every shard gets its deliveries in the same order. Nobody asks for a loan: it follows from the position. So the
+//!   earliest unfinished command always has all its loans under way, and no shards wait for each other in a circle.
+//! - While a key is lent, whatever touches it waits: later deliveries and reads alike. A direct read also waits for
+//!   commands that run in pieces (`router.rs`). So a command over several shards is atomic for every reader.
 //! - While a keyspace is replaced by another node's checkpoint, everything waits, until every shard
 //!   has its part: nobody sees the new state of one and then the old state of another.
 //! - Nothing here knows of Raft or of sockets.
@@ -29,10 +28,15 @@ mod execute;
 mod gathered;
 mod heard;
 mod loan;
+mod pieces;
+mod plan;
+mod reads;
 mod replace;
+mod router;
 mod wait;
 mod waiting;
 mod worker;
+mod worklist;
 
 #[cfg(test)]
 mod tests;
@@ -41,6 +45,8 @@ pub use capture::Captured;
 pub use delivery::{Caller, CommandId, Delivery, Local, Part, WaiterId};
 pub use execute::Host;
 pub use loan::{Loan, LoanId, ShardMessage};
+pub use plan::{Plan, Routing};
 pub use replace::Replaced;
+pub use router::{Fences, Router};
 pub use waiting::{Call, DEMOTED, Ending};
 pub use worker::Shard;

@@ -8,7 +8,6 @@ use crate::config::Durability;
 use crate::keyspace::Keyspace;
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply, encode_error};
-use crate::slot::shard_of;
 use crate::value::Stream;
 use crate::version::Version;
 
@@ -94,12 +93,7 @@ impl Shard {
     /// had heard of that. A wait that it was proposed for ends.
     #[cold]
     pub(super) fn refuse(&mut self, command: &Command<'_>, host: &mut impl Host) {
-        let is_own = match command.head.slot {
-            _ if self.shards == 1 => true,
-            mutation::MANY => self.id == 0,
-            slot => shard_of(slot, self.shards) == self.id,
-        };
-        let Some(caller) = command.caller.filter(|_| is_own) else {
+        let Some(caller) = command.caller else {
             return;
         };
         if let Some(id) = caller.waiter() {

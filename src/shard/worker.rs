@@ -3,38 +3,36 @@
 //! What waits here is bounded by what connections may submit, and by back-pressure on the log: an entry
 //! counts until every shard has dropped its payload, so nothing may keep a slice of it.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
+
+use foldhash::HashMap;
+use foldhash::fast::RandomState;
+use hashbrown::HashSet;
 
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::command::{
-    Context, Reach, Rng, Spec, by_id, custom, each_place, is_refused_by_replica, mutation,
+    Confinement, Context, Reach, Rng, Spec, by_id, custom, each_place, is_refused_by_replica,
+    mutation,
 };
 use crate::config::First;
 use crate::keyspace::{
     AHEAD, ChangeSink, Compaction, Keyspace, OrderSlice, Pool, Propagated, Recording, Victims,
 };
-use crate::limits::DATABASES;
 use crate::resp::{Reply, Span};
 use crate::rt::allocator;
-use crate::slot::shard_of;
-use crate::version::Version;
 
 use super::capture::Capture;
 use super::delivery::{Caller, Delivery, Local};
 use super::execute::{Command, Host};
 use super::gathered::Gathered;
-use super::loan::{Loan, LoanId, ShardMessage};
+use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
+use super::pieces::{Pieces, Results};
+use super::reads::HeldRead;
+use super::router::Fences;
 use super::waiting::Waiting;
-
-/// A read that waits until a key is home.
-pub(super) struct HeldRead {
-    origin: usize,
-    caller: Caller,
-    bytes: Vec<u8>,
-}
 
 /// One shard.
 pub struct Shard {
@@ -52,7 +50,7 @@ pub struct Shard {
     pub(super) cursor: Cursor,
     /// Log index up to which everything has run.
     pub(super) applied: u64,
-    pub(super) lent: HashSet<(u8, Vec<u8>)>,
+    pub(super) lent: HashSet<(u8, Vec<u8>), RandomState>,
     /// Held as a whole until released: everything is lent, or a command runs on every shard.
     pub(super) held: Option<LoanId>,
     /// Loans that came, by command, with the shard they are from and whether somebody waits there.
@@ -62,7 +60,19 @@ pub struct Shard {
     /// Up to here, such commands have run on another shard while this one's keyspace was there.
     pub(super) passed: Option<LoanId>,
     pub(super) shares: HashMap<LoanId, Vec<Reply<'static>>>,
+    /// The results of this shard's pieces of the part at the cursor.
+    pub(super) pieces: Pieces,
+    /// As a collector: results by delivery and part while some are missing, and the complete ones.
+    pub(super) results: HashMap<(u64, usize), Vec<Results>>,
+    pub(super) complete: VecDeque<Vec<Results>>,
+    pub(super) confinement: Confinement,
+    /// Direct reads that wait for a lent key.
     pub(super) held_reads: VecDeque<HeldRead>,
+    /// Direct reads that wait for a delivery, each with its id.
+    pub(super) fenced_reads: VecDeque<(u64, HeldRead)>,
+    pub(super) fences: Fences,
+    /// Id of the last delivery that has run.
+    pub(super) finished: u64,
     pub(super) waiting: Waiting,
     /// Keys that were looked at when room was to be made.
     pool: Pool,
@@ -71,7 +81,7 @@ pub struct Shard {
     /// The keyspace is being replaced: it is neither the old one nor the new.
     pub(super) replacing: bool,
     /// The turn was over before the deliveries were.
-    interrupted: bool,
+    pub(super) interrupted: bool,
     pub(super) spans: Vec<Span>,
     /// The cluster follows another server: of the delivery that runs, what clients write is refused, by
     /// the rules of this cluster version.
@@ -82,14 +92,17 @@ pub struct Shard {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cursor {
-    part: usize,
-    caller: usize,
-    /// Bytes into the part's commands, and into its reads.
-    command: usize,
-    read: usize,
-    /// Commands before this one in the delivery; reads counted, and without.
-    ordinal: u32,
-    writes: u32,
+    pub(super) has_begun: bool,
+    pub(super) part: usize,
+    /// The place in the part's callers, or in this shard's worklist; and the first item that was not prefetched.
+    pub(super) item: usize,
+    pub(super) prefetched: usize,
+    /// With one shard: bytes into the part's commands, and into its reads.
+    pub(super) command: usize,
+    pub(super) read: usize,
+    /// Commands of the delivery, with and without the reads: before this one, or before the part in a worklist.
+    pub(super) ordinal: u32,
+    pub(super) writes: u32,
     /// The command at the cursor ran here already and waits for the other shards.
     pub(super) ran: bool,
 }
@@ -116,13 +129,20 @@ impl Shard {
             stream: VecDeque::new(),
             cursor: Cursor::default(),
             applied: 0,
-            lent: HashSet::new(),
+            lent: HashSet::default(),
             held: None,
-            loans: HashMap::new(),
+            loans: HashMap::default(),
             gathered: None,
             passed: None,
-            shares: HashMap::new(),
+            shares: HashMap::default(),
+            pieces: Pieces::default(),
+            results: HashMap::default(),
+            complete: VecDeque::new(),
+            confinement: Confinement::default(),
             held_reads: VecDeque::new(),
+            fenced_reads: VecDeque::new(),
+            fences: Fences::new(shards),
+            finished: 0,
             waiting: Waiting::default(),
             pool: Pool::default(),
             compaction: Compaction::default(),
@@ -189,7 +209,7 @@ impl Shard {
     /// Whether all keys are held: a command that every shard runs has run here, and not
     /// everywhere; or everything is lent, or being replaced.
     #[inline]
-    fn is_held(&self) -> bool {
+    pub(super) fn is_held(&self) -> bool {
         self.held.is_some() || self.cursor.ran || self.replacing
     }
 
@@ -227,6 +247,7 @@ impl Shard {
                 return;
             }
             self.end_delivery();
+            self.run_fenced_reads(host);
         }
     }
 
@@ -234,6 +255,7 @@ impl Shard {
     pub(super) fn end_delivery(&mut self) {
         if let Some(delivery) = self.stream.pop_front() {
             self.advance_applied(delivery.index);
+            self.finished = delivery.id;
         }
         self.cursor = Cursor::default();
     }
@@ -250,42 +272,6 @@ impl Shard {
         }
         host.digested(index, slice, digest, begun.elapsed().as_micros() as u64);
         true
-    }
-
-    /// Answers a read at once, or holds it until the keys it asks for are home.
-    pub fn read(
-        &mut self,
-        origin: usize,
-        caller: Caller,
-        bytes: &[u8],
-        now_ms: u64,
-        host: &mut impl Host,
-    ) {
-        if !self.is_free() && self.touches_lent(bytes) {
-            self.held_reads.push_back(HeldRead {
-                origin,
-                caller,
-                bytes: bytes.to_vec(),
-            });
-            return;
-        }
-        let Some((head, spec)) = self.decode(bytes) else {
-            return;
-        };
-        let command = Command {
-            spec,
-            head,
-            bytes,
-            caller: Some(&caller),
-            origin,
-            local: None,
-            id: (0, 0),
-            now_ms,
-            seed: 0,
-            is_legacy: false,
-            version: 0,
-        };
-        self.execute(&command, &mut [], host);
     }
 
     /// Has accesses recorded as the eviction policy needs them. Where the keyspace is lent, the next call
@@ -378,6 +364,7 @@ impl Shard {
                 self.take_home(id, through, loan);
                 self.waiting.hear(word);
             }
+            ShardMessage::Results(results) => self.take_results(*results),
             ShardMessage::Waiting(news) => self.waiting.take(news),
             ShardMessage::Share {
                 id,
@@ -400,16 +387,16 @@ impl Shard {
 
     /// Runs deliveries, and the reads that were held, as far as they may now.
     pub fn go_on(&mut self, now_ms: u64, host: &mut impl Host) {
+        self.reply_to_splits(host);
         self.take_news(host);
+        self.run_held_reads(now_ms, host);
+        self.run_fenced_reads(host);
         self.run_within_budget(host);
-        for _ in 0..self.held_reads.len() {
-            if let Some(held) = self.held_reads.pop_front() {
-                self.read(held.origin, held.caller, &held.bytes, now_ms, host);
-            }
-        }
+        self.run_held_reads(now_ms, host);
     }
 
-    fn decode(&mut self, bytes: &[u8]) -> Option<(mutation::Head, &'static Spec)> {
+    #[inline]
+    pub(super) fn decode(&mut self, bytes: &[u8]) -> Option<(mutation::Head, &'static Spec)> {
         let found = mutation::head(bytes).and_then(|head| Some((head, by_id(head.id)?)));
         if found.is_none() {
             self.fault = Some(
@@ -431,47 +418,37 @@ impl Shard {
     }
 
     /// Runs what is left of `delivery`. False when it waits for another shard.
-    fn run_delivery(&mut self, delivery: &Delivery, host: &mut impl Host) -> bool {
-        if self.cursor.part == 0 && self.cursor.caller == 0 && self.cursor.command == 0 {
+    fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
+        if !std::mem::replace(&mut self.cursor.has_begun, true) {
             // The same for every shard: what the delivery itself changes counts from the next one on.
             self.refuses = self.catalog.follows().then(|| self.catalog.version());
         }
+        if self.shards > 1 {
+            return self.run_worklists(delivery, host);
+        }
         while let Some(part) = delivery.parts.get(self.cursor.part) {
             let commands = &delivery.payload[part.commands.clone()];
-            let local = part.local.as_deref();
-            while let Some((caller, bytes)) = self.next(commands, local) {
-                if (self.cursor.ordinal as usize).is_multiple_of(AHEAD) {
-                    self.prefetch(&commands[self.cursor.command..]);
+            while let Some((caller, bytes)) = self.next(commands, part.local.as_deref()) {
+                if self.cursor.item.is_multiple_of(AHEAD) {
+                    self.prefetch(bytes);
                 }
                 let Some((head, spec)) = self.decode(bytes) else {
                     return false;
                 };
-                let command = Command {
-                    spec,
-                    head,
-                    bytes,
-                    caller,
-                    origin: local.map_or(0, |local| local.origin),
-                    local,
-                    id: (delivery.id, self.cursor.ordinal),
-                    now_ms: delivery.now_ms,
-                    is_legacy: crate::legacy::raft::is_entry(&delivery.payload),
-                    seed: delivery.seed ^ u64::from(self.cursor.writes) << 32,
-                    version: Version::new(delivery.index, self.cursor.writes.into()).0,
-                };
-                if self.step(&command, host) == Step::Stalled {
-                    return false;
+                let place = (self.cursor.ordinal, self.cursor.writes);
+                let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
+                match self.is_refused(&command) {
+                    true => self.refuse(&command, host),
+                    false => self.execute(&command, &mut [], host),
                 }
                 self.advance(head.length, caller.is_some_and(|caller| caller.read));
-                if self.held.is_some() {
-                    return false;
-                }
                 if host.is_turn_over() {
                     self.interrupted = true;
                     return false;
                 }
             }
             self.cursor = Cursor {
+                has_begun: true,
                 part: self.cursor.part + 1,
                 ordinal: self.cursor.ordinal,
                 writes: self.cursor.writes,
@@ -481,29 +458,14 @@ impl Shard {
         true
     }
 
-    /// Asks for the memory that the next few commands will need: entries, then values.
-    fn prefetch(&self, mut commands: &[u8]) {
-        let mut asked = [None; AHEAD];
-        for place in &mut asked {
-            let Some(head) = mutation::head(commands) else {
-                break;
-            };
-            let own = self.shards == 1
-                || (head.slot != mutation::MANY && shard_of(head.slot, self.shards) == self.id);
-            if let Some(key) = mutation::first_argument(commands)
-                && own
-                && (head.db as usize) < DATABASES
-            {
-                *place = Some((
-                    head.db,
-                    self.keyspace.db(head.db as usize).prefetch_bucket(key),
-                ));
-            }
+    /// Prefetches the first key of each of the next few commands.
+    pub fn prefetch(&self, mut commands: &[u8]) {
+        self.keyspace.prefetch(std::iter::from_fn(|| {
+            let head = mutation::head(commands)?;
+            let key = mutation::first_argument(commands).unwrap_or_default();
             commands = &commands[head.length..];
-        }
-        for (db, hash) in asked.into_iter().flatten() {
-            self.keyspace.db(db as usize).prefetch_entry(hash);
-        }
+            Some((head.db, key))
+        }));
     }
 
     /// The command at the cursor.
@@ -516,7 +478,7 @@ impl Shard {
         let cursor = &self.cursor;
         match local {
             Some(local) => {
-                let caller = local.callers.get(cursor.caller)?;
+                let caller = local.callers.get(cursor.item)?;
                 let bytes = if caller.read {
                     &local.reads[cursor.read..]
                 } else {
@@ -531,7 +493,7 @@ impl Shard {
     #[inline]
     fn advance(&mut self, length: usize, read: bool) {
         let cursor = &mut self.cursor;
-        cursor.caller += 1;
+        cursor.item += 1;
         cursor.ordinal += 1;
         cursor.ran = false;
         if read {
@@ -542,35 +504,17 @@ impl Shard {
         }
     }
 
+    /// Whether the command is a client's write while the cluster follows another server.
     #[inline]
-    fn step(&mut self, command: &Command<'_>, host: &mut impl Host) -> Step {
-        if let Some(version) = self.refuses
-            && !command.caller.is_some_and(|caller| caller.read)
-            && is_refused_by_replica(command.spec, command.bytes, version)
-        {
-            self.refuse(command, host);
-            return Step::Done;
-        }
-        if self.shards > 1 {
-            if command.head.slot == mutation::MANY {
-                return self.step_over_shards(command, host);
-            }
-            if self.gathered.is_some() {
-                self.give_back(None, host);
-            }
-            if shard_of(command.head.slot, self.shards) != self.id {
-                return Step::Done;
-            }
-            if !self.lent.is_empty() && self.touches_lent(command.bytes) {
-                return Step::Stalled;
-            }
-        }
-        self.execute(command, &mut [], host);
-        Step::Done
+    pub(super) fn is_refused(&self, command: &Command<'_>) -> bool {
+        self.refuses.is_some_and(|version| {
+            !command.caller.is_some_and(|caller| caller.read)
+                && is_refused_by_replica(command.spec, command.bytes, version)
+        })
     }
 
     /// Whether the command touches a key that is lent, or everything is held.
-    fn touches_lent(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn touches_lent(&mut self, bytes: &[u8]) -> bool {
         if self.is_held() {
             return true;
         }
@@ -581,7 +525,7 @@ impl Shard {
         let lent = mutation::args(bytes, head, &mut spans).is_some_and(|args| {
             let mut lent = false;
             let reach = each_place(&self.catalog, spec, head.db, args, &mut |db, key| {
-                lent |= self.lent.contains(&(db, key.to_vec()));
+                lent |= self.lent.contains(&KeyRef(db, key));
             });
             lent || reach > Reach::Named
         });

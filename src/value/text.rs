@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use bytes::Bytes;
+
+use crate::limits::SHARED_BYTES_MIN;
 use crate::rt::memory::good_size;
 
 use super::StringRef;
@@ -21,6 +24,8 @@ enum Form {
         bytes: [u8; INLINE_MAX],
     },
     Boxed(Box<[u8]>),
+    /// A long one, which replies refer to while they are sent.
+    Shared(Box<Bytes>),
     /// A string that was changed in place and may be again: capacity to spare.
     #[allow(clippy::box_collection)]
     Growing(Box<Vec<u8>>),
@@ -43,6 +48,8 @@ impl Text {
                 len: bytes.len() as u8,
                 bytes: inline,
             })
+        } else if bytes.len() >= SHARED_BYTES_MIN {
+            Text(Form::Shared(Box::new(Bytes::copy_from_slice(bytes))))
         } else {
             Text(Form::Boxed(bytes.into()))
         }
@@ -64,6 +71,14 @@ impl Text {
             return 0;
         }
         let before = self.heap_bytes();
+        if let Form::Shared(old) = &mut self.0
+            && old.len() == bytes.len()
+            && let Ok(mut own) = std::mem::take(&mut **old).try_into_mut()
+        {
+            own.copy_from_slice(bytes);
+            **old = own.freeze();
+            return 0;
+        }
         *self = Text::value(bytes);
         self.heap_bytes() as isize - before as isize
     }
@@ -75,7 +90,17 @@ impl Text {
             Form::Int(_) => None,
             Form::Inline { len, bytes } => Some(&bytes[..*len as usize]),
             Form::Boxed(bytes) => Some(bytes),
+            Form::Shared(bytes) => Some(bytes),
             Form::Growing(bytes) => Some(bytes),
+        }
+    }
+
+    /// The bytes of a long string that was not changed in place.
+    #[inline]
+    pub fn shared(&self) -> Option<&Bytes> {
+        match &self.0 {
+            Form::Shared(bytes) => Some(bytes),
+            _ => None,
         }
     }
 
@@ -86,6 +111,7 @@ impl Text {
             Form::Int(number) => StringRef::Int(*number),
             Form::Inline { len, bytes } => StringRef::Bytes(&bytes[..*len as usize]),
             Form::Boxed(bytes) => StringRef::Bytes(bytes),
+            Form::Shared(bytes) => StringRef::Bytes(bytes),
             Form::Growing(bytes) => StringRef::Grown(bytes),
         }
     }
@@ -121,6 +147,7 @@ impl Text {
     pub fn heap(&self) -> Option<&[u8]> {
         match &self.0 {
             Form::Boxed(bytes) => Some(bytes),
+            Form::Shared(bytes) => Some(bytes),
             _ => None,
         }
     }
@@ -131,6 +158,7 @@ impl Text {
         match &self.0 {
             Form::Int(_) | Form::Inline { .. } => 0,
             Form::Boxed(bytes) => good_size(bytes.len()),
+            Form::Shared(bytes) => good_size(bytes.len()),
             Form::Growing(bytes) => good_size(bytes.capacity()) + good_size(size_of::<Vec<u8>>()),
         }
     }
@@ -168,6 +196,25 @@ const _: () = assert!(size_of::<Text>() == 24);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reply_keeps_the_bytes_that_it_refers_to() {
+        let [a, b, c] = [b'a', b'b', b'c'].map(|byte| vec![byte; SHARED_BYTES_MIN]);
+        let mut text = Text::value(&a);
+        let sent = text.shared().unwrap().clone();
+        assert_eq!(text.assign(&b), 0);
+        assert!(sent == a && text == b[..]);
+        let address = text.bytes().unwrap().as_ptr();
+        assert_eq!(text.assign(&c), 0);
+        assert_eq!(
+            text.bytes().unwrap().as_ptr(),
+            address,
+            "nobody refers to it"
+        );
+        let sent = text.shared().unwrap().clone();
+        text.make_mut()[0] = b'!';
+        assert!(sent == c && text != c[..]);
+    }
 
     #[test]
     fn every_form_has_the_same_bytes() {

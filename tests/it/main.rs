@@ -29,6 +29,7 @@ mod flow;
 #[path = "../history/mod.rs"]
 mod history;
 mod http;
+mod large_values;
 mod later_releases;
 mod lifecycle;
 mod local;
@@ -50,6 +51,7 @@ mod scripts;
 mod secured;
 mod service;
 mod settings;
+mod shards;
 mod sort;
 mod streams;
 mod time_limits;

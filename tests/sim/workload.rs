@@ -238,7 +238,10 @@ impl Worker {
             part => part.clone(),
         };
         let mut requests: Vec<String> = parts.iter().map(words).collect();
-        if let [_] = requests[..] {
+        if let [request] = &mut requests[..] {
+            if sim::below(3) == 0 {
+                *request = as_script(request, sim::below(2) == 0);
+            }
             return self
                 .transaction(false, session, &requests, &parts, |reply| {
                     Some(vec![came(&parts[0], reply)])
@@ -501,5 +504,14 @@ impl Worker {
         let keys = Generations::keys(generation);
         let parts = keys.map(|key| Part::Read(key, None)).collect();
         self.record_texts(session, parts).await
+    }
+}
+
+/// The same command from a script: one that is confined to its key's shard, or one that needs all shards.
+fn as_script(request: &str, is_confined: bool) -> String {
+    let (name, rest) = request.split_once(' ').expect("a command with a key");
+    match is_confined {
+        true => format!(r#"EVAL "return redis.call('{name}',KEYS[1],unpack(ARGV))" 1 {rest}"#),
+        false => format!(r#"EVAL "return redis.call('{name}',unpack(ARGV))" 0 {rest}"#),
     }
 }

@@ -4,6 +4,8 @@ use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use bytes::Bytes;
+
 use crate::rt::memory::{ask, good_size};
 use crate::value::{Kind, StringRef, Structure, Text, ValueRef};
 
@@ -212,6 +214,14 @@ impl<'e> EntryRef<'e> {
             APART => Some(unsafe { &*self.apart::<Text>() }.view()),
             _ => None,
         }
+    }
+
+    /// See [`Text::shared`].
+    pub fn shared_string(self) -> Option<&'e Bytes> {
+        // SAFETY: as in `string`.
+        (self.shape().kind == APART)
+            .then(|| unsafe { &*self.apart::<Text>() })?
+            .shared()
     }
 
     fn number(self) -> i64 {

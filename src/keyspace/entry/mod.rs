@@ -377,7 +377,7 @@ impl Entry {
             APART => {
                 let text = self.text_mut();
                 if text.bytes().is_some_and(|bytes| is_sparse(bytes.as_ptr())) {
-                    *text = text.clone();
+                    *text = text.view().to_text();
                 }
             }
             LIST => self.settle_structure::<List>(&is_sparse),

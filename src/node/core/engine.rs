@@ -13,6 +13,7 @@ use crate::client::Commands;
 use crate::clock;
 use crate::config::{Config, Consistency, Durability};
 use crate::eventual::{Eventual, Runner};
+use crate::keyspace::Events;
 use crate::layout::Layout;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
@@ -20,7 +21,7 @@ use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{Raft, SEED};
 use crate::node::raft_status::{Authority, NodeStatus};
 use crate::rt::mesh::Mesh;
-use crate::shard::Shard;
+use crate::shard::{Router, Routing, Shard};
 
 use super::auth_throttle::AuthThrottle;
 use super::barrier::Barrier;
@@ -52,6 +53,9 @@ pub struct Engine {
     pub(in crate::node) last_delivery: u64,
     /// On the Raft core.
     pub(in crate::node) raft: Option<Raft>,
+    pub(in crate::node) router: Router,
+    /// The change feed needs every shard's progress, so every shard gets every delivery.
+    pub(in crate::node) has_feed: bool,
     /// How the node stands in its group.
     pub(in crate::node) stand: NodeStatus,
     pub(in crate::node) levels: DefaultLevels,
@@ -140,7 +144,7 @@ impl Engine {
     pub fn new(
         layout: Layout,
         mesh: Mesh<Message>,
-        shard: Option<Shard>,
+        mut shard: Option<Shard>,
         raft: Option<Raft>,
         config: Config,
         events: Sender<Event>,
@@ -148,6 +152,13 @@ impl Engine {
     ) -> Self {
         let core = mesh.core();
         let memory = shared.memory.clone();
+        let (router, has_feed) = (
+            Router::new(layout.shards, shared.fences.clone()),
+            shared.changes.is_some(),
+        );
+        if let Some(shard) = &mut shard {
+            shard.set_fences(shared.fences.clone());
+        }
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
         }
@@ -165,6 +176,8 @@ impl Engine {
             shard,
             last_delivery: 0,
             raft,
+            router,
+            has_feed,
             stand: NodeStatus::default(),
             levels: DefaultLevels::of(&config),
             barrier: Barrier::new(&config),
@@ -269,9 +282,19 @@ impl Engine {
             .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
     }
 
+    /// How batches are planned now. The change feed and keyspace notifications list a command's keys in order.
+    #[inline]
+    pub(in crate::node) fn routing(&self) -> Routing {
+        Routing {
+            layout: self.layout,
+            keeps_change_order: self.has_feed || self.out.pubsub.events() != Events::NONE,
+        }
+    }
+
     /// Hands the batch, and what runs at the present position, to the Raft core.
     pub(in crate::node) fn hand_over(&mut self) {
-        for submission in self.writes.take().into_iter().flatten() {
+        for mut submission in self.writes.take().into_iter().flatten() {
+            submission.plan(self.routing());
             match &self.raft {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::client::{Commands, Wait};
@@ -90,6 +92,8 @@ pub struct Replies {
     /// Whom to answer, with the length of the reply in bytes.
     pub callers: Vec<(Caller, u32)>,
     pub bytes: Vec<u8>,
+    /// Further replies: bulk strings by reference.
+    pub shared: Vec<(Caller, Bytes)>,
     /// Connections that waited, and where in the log that was written which ended it.
     pub written: Vec<(u64, u64)>,
 }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+
 use crate::acl::User;
 use crate::changes::ChangeBuffer;
 use crate::client::{Clients, Commands, NOBODY, Wait};
@@ -19,7 +21,7 @@ use crate::node::cluster::digests::Point;
 use crate::node::raft_core::Raft;
 use crate::psync::Primary;
 use crate::pubsub::{PubSub, each_change};
-use crate::resp::{Args, Reply};
+use crate::resp::{Args, Reply, encode_bulk};
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::session::Session;
 use crate::shard::{Caller, Delivery, Host, ShardMessage, WaiterId};
@@ -364,7 +366,7 @@ impl Outboxes {
                 let reads = std::mem::take(&mut self.reads[core]);
                 self.mail.mesh.send(core, Message::Reads(reads.into()));
             }
-            if !self.replies[core].callers.is_empty() {
+            if !self.replies[core].callers.is_empty() || !self.replies[core].shared.is_empty() {
                 let replies = std::mem::take(&mut self.replies[core]);
                 self.mail.mesh.send(core, Message::Replies(replies.into()));
             }
@@ -484,6 +486,18 @@ impl<C: Clients> Host for Link<'_, C> {
         self.metrics.turn.write(bytes);
     }
 
+    fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
+        if origin == self.out.core {
+            if let Some(client) = self.clients.client(caller.client) {
+                self.metrics.turn.write(client.answer_shared(caller, value));
+            }
+        } else if let Some(replies) = self.out.replies.get_mut(origin) {
+            replies.shared.push((*caller, value.clone()));
+        } else {
+            self.reply(origin, caller, &mut |out| encode_bulk(value, out));
+        }
+    }
+
     fn waits(
         &mut self,
         origin: usize,
@@ -521,6 +535,10 @@ impl<C: Clients> Host for Link<'_, C> {
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
+        if matches!(message, ShardMessage::Results(_)) {
+            // They become replies: see `Outboxes::flush`.
+            self.out.pubsub.send_to_cores(&mut self.out.mail);
+        }
         let core = self.out.layout.core_of(shard);
         self.out.send(core, Message::Shard(message));
     }
@@ -579,15 +597,58 @@ impl<C: Clients> Host for Link<'_, C> {
         if let (Some(us), Some(caller)) = (us, caller)
             && us >= self.out.slow_us_min
         {
-            if caller.origin() != self.out.core {
-                let client = (caller.origin(), caller.client);
-                return self
-                    .out
-                    .note_slow_of(self.metrics, (spec, args), us, client);
-            }
-            let client = self.clients.client(caller.client);
-            let session = client.map(|client| &client.session);
-            self.out.note_slow(self.metrics, spec, args, us, session);
+            self.note_slow(spec, args, caller, us);
         }
+    }
+
+    #[inline]
+    fn ran_piece(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        caller: Option<&Caller>,
+        timing: Timing,
+    ) -> u64 {
+        if self.out.tracking.is_active() {
+            self.out
+                .tracking
+                .note_ran(spec, args, caller, &mut self.out.mail);
+        }
+        let ns = timing.end().map_or(0, |(ns, _)| ns);
+        self.metrics.turn.spend(ns);
+        ns
+    }
+
+    #[inline]
+    fn ran_split(&mut self, spec: &Spec, bytes: &[u8], caller: Option<&Caller>, ns: u64) {
+        self.metrics.ran_split(spec.id, ns);
+        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.out.slow_us_min) {
+            let mut spans = Vec::new();
+            if let Some(args) =
+                mutation::head(bytes).and_then(|head| mutation::args(bytes, head, &mut spans))
+            {
+                self.note_slow(spec, args, caller, ns / 1000);
+            }
+        }
+    }
+
+    #[inline]
+    fn wrote_bytes(&mut self, bytes: usize) {
+        self.metrics.turn.write(bytes);
+    }
+}
+
+impl<C: Clients> Link<'_, C> {
+    #[cold]
+    fn note_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, us: u64) {
+        if caller.origin() != self.out.core {
+            let client = (caller.origin(), caller.client);
+            return self
+                .out
+                .note_slow_of(self.metrics, (spec, args), us, client);
+        }
+        let client = self.clients.client(caller.client);
+        let session = client.map(|client| &client.session);
+        self.out.note_slow(self.metrics, spec, args, us, session);
     }
 }

@@ -7,6 +7,7 @@ use crate::changes::FeedWriter;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
 use crate::pubsub;
+use crate::shard::Fences;
 use crate::tracking::Trackers;
 
 /// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.
@@ -18,6 +19,7 @@ pub struct Shared {
     /// The change feed, if there is one.
     pub changes: Option<FeedWriter>,
     pub memory: MemoryUsage,
+    pub fences: Fences,
     /// The next id in the slow log: it orders the entries of all cores.
     pub slow_ids: Arc<AtomicU64>,
 }
@@ -32,6 +34,7 @@ impl Shared {
             changes: None,
             slow_ids: Arc::default(),
             memory: MemoryUsage::new(cores),
+            fences: Fences::new(cores),
         }
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::limits::{SUBMITTED_BYTES_MAX, TURN_WRITES_MAX, WRITTEN_KEPT};
+use crate::limits::{ENTRY_BYTES_SOFT, SUBMITTED_BYTES_MAX, TURN_WRITES_MAX, WRITTEN_KEPT};
 use crate::node::order::entry::HEAD_BYTES;
 use crate::node::order::submission::Submission;
 use crate::shard::{Caller, Local};
@@ -23,6 +23,8 @@ pub struct Writes {
     at_once: Submission,
     /// Number that the batch will bear.
     number: u64,
+    /// Bytes of the last batch's writes, up to those of an entry.
+    last_bytes: usize,
     /// When its first write came.
     begun: Option<Instant>,
     /// Bytes handed over and not answered; those of them that were delivered.
@@ -42,6 +44,7 @@ impl Writes {
                 ..Submission::default()
             },
             number: 1,
+            last_bytes: 0,
             begun: None,
             submitted_bytes: 0,
             delivered_bytes: 0,
@@ -90,12 +93,21 @@ impl Writes {
         !self.batch.commands.is_empty()
     }
 
+    /// Whether a further write of about `bytes` would make the batch too large for one entry. Such a batch would be
+    /// copied as it grows, and again when it is split and joined.
+    #[inline]
+    pub fn would_overflow(&self, bytes: usize) -> bool {
+        self.has_writes() && self.batch.commands.len() + bytes > ENTRY_BYTES_SOFT
+    }
+
     /// Adds a write: `write` appends it as `command::mutation` lays it out. `sync`: it is on disk
     /// before it is acknowledged.
     #[inline]
     pub fn push(&mut self, caller: Caller, sync: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let commands = &mut self.batch.commands;
         if commands.is_empty() {
+            // The last batch predicts this one, so that it rarely grows by copying.
+            commands.reserve(self.last_bytes);
             // Room for the entry's head.
             commands.resize(HEAD_BYTES, 0);
             self.begun = Some(Instant::now());
@@ -133,6 +145,13 @@ impl Writes {
     fn sealed(&mut self, mut submission: Submission) -> Option<Submission> {
         if submission.local.callers.is_empty() {
             return None;
+        }
+        if !submission.commands.is_empty() {
+            self.last_bytes = submission.commands.len().min(ENTRY_BYTES_SOFT);
+            // The log keeps the buffer for a while, and counts only its length.
+            if submission.commands.capacity() > 2 * submission.commands.len() {
+                submission.commands.shrink_to_fit();
+            }
         }
         submission.local.bytes = submission.bytes();
         submission.local.sync = submission.sync;

@@ -42,10 +42,7 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         now_ms: 1,
         seed: 1,
         payload: commands.to_vec().into(),
-        parts: vec![Part {
-            commands: 0..commands.len(),
-            local: None,
-        }],
+        parts: vec![Part::new(0..commands.len(), None)],
         capture: None,
         digest: None,
         replace: None,
@@ -57,17 +54,20 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         .push_back(Message::Deliver(Arc::new(delivery)));
 }
 
-/// The commands run on the other shard, so this one only routes them.
+/// The commands run on the other shard, so this one only finds its key in them and lends it.
 #[test]
 fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     const KEYS: u64 = 1000;
     const ENTRIES: u64 = 40;
     assert_eq!(shard_of(slot_of(b"a"), 2), 1);
-    let (mset, mut command) = (by_name(b"mset").unwrap().id, Vec::new());
-    let arguments = [&b"a"[..]; 2 * KEYS as usize];
-    mutation::write_slices(&mut command, mset, mutation::MANY, 0, &arguments);
+    assert_eq!(shard_of(slot_of(b"b"), 2), 0);
     let mut engine = engine();
     for id in 1..=ENTRIES {
+        let (own, mut command) = (format!("{{b}}{id}"), Vec::new());
+        let mut arguments = [&b"a"[..]; 2 * KEYS as usize];
+        arguments[2] = own.as_bytes();
+        let msetnx = by_name(b"msetnx").unwrap().id;
+        mutation::write_slices(&mut command, msetnx, mutation::MANY, 0, &arguments);
         deliver(&mut engine, id, id, &command);
     }
     let per_iteration = TURN_COMMANDS_NS / (KEYS * CROSS_SHARD_KEY_NS);
@@ -86,11 +86,11 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
 }
 
 #[test]
-#[should_panic(expected = "delivery 3 received after 1")]
-fn no_delivery_is_missed() {
+#[should_panic(expected = "delivery 2 received after 3")]
+fn deliveries_come_in_order() {
     let mut engine = engine();
-    deliver(&mut engine, 1, 1, &[]);
-    deliver(&mut engine, 3, 2, &[]);
+    deliver(&mut engine, 3, 1, &[]);
+    deliver(&mut engine, 2, 2, &[]);
     engine.receive(&mut Empty);
 }
 

@@ -105,10 +105,7 @@ fn deliver(engine: &mut Engine, id: u64, (local, commands): (Local, Vec<u8>)) {
         index: id,
         now_ms: 1,
         seed: 1,
-        parts: vec![Part {
-            commands: 0..commands.len(),
-            local: Some(Arc::new(local)),
-        }],
+        parts: vec![Part::new(0..commands.len(), Some(Arc::new(local)))],
         payload: Bytes::from(commands),
         capture: None,
         digest: None,

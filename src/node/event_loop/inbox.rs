@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::client::{Clients, Commands, NOBODY};
 use crate::command::mutation;
 use crate::error::Unavailable;
+use crate::keyspace::AHEAD;
 use crate::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
@@ -16,6 +17,7 @@ use crate::node::order::sequencer::Outgoing;
 use crate::node::raft_core::Raft;
 use crate::resp::{Error, encode, encode_error};
 use crate::shard::{Delivery, Ending, Host, Local, Shard, ShardMessage};
+use crate::slot::ShardSet;
 
 impl Engine {
     /// Takes what came from other cores and from the log. Answers whether anything did.
@@ -35,6 +37,7 @@ impl Engine {
                 break;
             };
             any = true;
+            self.metrics.counters.core_messages += 1;
             self.take(from, message, clients);
         }
         any |= self.receive_from_peers();
@@ -161,8 +164,14 @@ impl Engine {
             };
             any = true;
             match &outgoing {
-                Outgoing::Deliver(_) => {
-                    for shard in 0..self.layout.shards {
+                Outgoing::Deliver(delivery) => {
+                    let routing = self.routing();
+                    let mut shards = self.router.publish(delivery, routing);
+                    if (self.has_feed || self.out.psync.is_active()) && !delivery.payload.is_empty()
+                    {
+                        shards = ShardSet::all(self.layout.shards);
+                    }
+                    for shard in shards.iter() {
                         let core = self.layout.core_of(shard);
                         if core != self.core {
                             self.out.mail.mesh.send(core, Message::from(&outgoing));
@@ -299,7 +308,7 @@ impl Engine {
 
     fn deliver(&mut self, delivery: Arc<Delivery>, clients: &mut impl Clients) {
         let (id, last) = (delivery.id, self.last_delivery);
-        assert!(id == last + 1, "delivery {id} received after {last}");
+        assert!(id > last, "delivery {id} received after {last}");
         self.last_delivery = id;
         for part in &delivery.parts {
             if let Some(local) = &part.local
@@ -350,6 +359,9 @@ impl Engine {
                 };
                 return self.left.reads.push((from, rest));
             }
+            if at.is_multiple_of(AHEAD) {
+                shard.prefetch(commands);
+            }
             let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
             let (command, rest) = commands.split_at(length);
             commands = rest;
@@ -372,6 +384,11 @@ impl Engine {
                 client.answer_caller(caller, &mut |out| out.extend_from_slice(reply));
             }
             self.metrics.turn.write(reply.len());
+        }
+        for (caller, value) in &replies.shared {
+            if let Some(client) = clients.client(caller.client) {
+                self.metrics.turn.write(client.answer_shared(caller, value));
+            }
         }
     }
 

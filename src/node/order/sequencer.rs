@@ -134,7 +134,7 @@ pub struct Proposal {
 
 /// What leaves the sequencer.
 pub enum Outgoing {
-    /// To every shard.
+    /// To the shards that need it.
     Deliver(Arc<Delivery>),
     /// To the core that the batch came from.
     Refuse(Arc<Local>, Unavailable),
@@ -458,14 +458,11 @@ impl State {
                     } else {
                         None
                     };
-                    parts.push(Part { commands, local });
+                    parts.push(Part::new(commands, local));
                 }
             }
             // What cannot be read is handed on whole: the shards refuse it and say so.
-            None => parts.push(Part {
-                commands: 0..payload.len(),
-                local: None,
-            }),
+            None => parts.push(Part::new(0..payload.len(), None)),
         }
         if let Some(tag) = tag
             && let Some(proposal) = self.take_proposal(tag)
@@ -619,8 +616,5 @@ pub(super) fn reads_part(local: Local) -> Part {
 }
 
 pub(super) fn reads_part_of(local: Arc<Local>) -> Part {
-    Part {
-        commands: 0..0,
-        local: Some(local),
-    }
+    Part::new(0..0, Some(local))
 }

@@ -2,7 +2,9 @@
 
 use crate::client::NOBODY;
 use crate::resp::Protocol;
-use crate::shard::{Caller, Local};
+use crate::shard::{Caller, Local, Plan, Routing};
+
+use super::entry::HEAD_BYTES;
 
 /// What one core hands the sequencer in one turn.
 #[derive(Default)]
@@ -18,6 +20,14 @@ pub struct Submission {
 }
 
 impl Submission {
+    /// Routes its commands to the shards, so that the Raft core need not.
+    pub fn plan(&mut self, routing: Routing) {
+        if routing.layout.shards > 1 {
+            let commands = self.commands.get(HEAD_BYTES..).unwrap_or_default();
+            self.local.plan = Some(Box::new(Plan::new(commands, Some(&self.local), routing)));
+        }
+    }
+
     /// Bytes that it holds.
     pub fn bytes(&self) -> usize {
         self.commands.len() + self.local.reads.len()

@@ -11,6 +11,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Purpose, Question, each};
 use crate::resp::{Args, Error, Protocol};
 use crate::session::Role;
+use crate::shard::Shard;
 use crate::slot::{shard_of, slot_of};
 use crate::tracking::end_exception;
 
@@ -48,8 +49,13 @@ impl Engine {
     #[inline]
     pub fn resolve(&self, client: &Client, args: Args<'_>) -> Resolved {
         let spec = resolve(args);
+        let is_own = |shard: &Shard| {
+            shard.shards() == 1 || shard_of(slot_of(args.get(1)), shard.shards()) == shard.id()
+        };
         let hash = match (&spec, &self.shard) {
-            (Ok(spec), Some(shard)) if spec.route == Route::Read && spec.is_single_key() => {
+            (Ok(spec), Some(shard))
+                if spec.route == Route::Read && spec.is_single_key() && is_own(shard) =>
+            {
                 let db = shard.keyspace().db(client.session.db as usize);
                 Some(db.prefetch_bucket(args.get(1)))
             }
@@ -271,6 +277,9 @@ impl Engine {
         let mut target: Option<(u16, usize)> = None;
         let mut many = false;
         let reach = crate::command::each_place(&self.catalog, spec, 0, args, &mut |_, key| {
+            if many {
+                return;
+            }
             let slot = slot_of(key);
             let shard = shard_of(slot, shards);
             match target {

@@ -33,7 +33,9 @@ impl Engine {
             return self.read_in_order(client, request, slot);
         }
         match &self.shard {
-            Some(own) if own.id() == shard && own.is_free() => self.read_here(client, request),
+            Some(own) if own.id() == shard && own.is_free() && !own.is_fenced() => {
+                self.read_here(client, request)
+            }
             _ => self.read_remote(client, request, slot, shard),
         }
     }
@@ -69,7 +71,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// A read of another core's shard, or of this one's while keys are lent.
+    /// A read of another core's shard, or of this one's while it is fenced or keys are lent.
     fn read_remote(
         &mut self,
         client: &mut Client,
@@ -79,7 +81,8 @@ impl Engine {
     ) -> Flow {
         let Request { id, spec, args } = request;
         let core = self.layout.core_of(shard);
-        if core == self.core {
+        let own = self.shard.as_mut().filter(|_| core == self.core);
+        if own.as_ref().is_some_and(|own| !own.is_fenced()) {
             // Lent keys come home by the log's order: so does the read.
             return self.read_in_order(client, request, slot);
         }
@@ -89,8 +92,14 @@ impl Engine {
         client.reads.begin();
         let seq = client.await_remote();
         let caller = client.caller(self.core, id, seq);
-        let reads = &mut self.out.reads[core];
         let command = (spec.id, slot, client.session.db);
+        if let Some(own) = own {
+            let mut bytes = Vec::new();
+            write_command(client, &self.catalog, &mut bytes, command, args);
+            own.fence_read(self.core, caller, bytes, self.now_ms);
+            return Flow::Continue;
+        }
+        let reads = &mut self.out.reads[core];
         write_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue
@@ -158,7 +167,11 @@ impl Engine {
     ) {
         let behind = self.reads_behind(client);
         client.reads.begin();
-        let (seq, db) = (client.await_ordered(), client.session.db);
+        let seq = match behind {
+            true => client.await_ordered(),
+            false => client.await_at_once(),
+        };
+        let db = client.session.db;
         let caller = self.read_caller(client, id, seq);
         self.writes.push_read(caller, behind, |reads| {
             write_command(client, &self.catalog, reads, (command, slot, db), args);
@@ -167,7 +180,7 @@ impl Engine {
 
     /// Whether a read of this connection runs behind the batch, and not at the present position.
     pub(super) fn reads_behind(&self, client: &Client) -> bool {
-        client.has_ordered() || !self.reads_now(client)
+        client.has_batched() || !self.reads_now(client)
     }
 
     /// Whom to answer place `seq` of a connection, for a read in the log's order.

@@ -48,6 +48,9 @@ impl Engine {
         args: Args<'_>,
         durability: Option<Durability>,
     ) {
+        if self.writes.would_overflow(args.extent()) {
+            self.hand_over();
+        }
         let level = durability.unwrap_or(self.levels.durability);
         let Some(all) = self.batch_for(level) else {
             return client.refuse(Unavailable::NoReplicas.into());

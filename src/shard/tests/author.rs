@@ -41,6 +41,11 @@ const MORE: &[&str] = &[
     "EVAL return{redis.pcall('append',KEYS[1],ARGV[1]),redis.pcall('get','a'),redis.pcall('incr','b')} 1 k v",
     "EVAL redis.call('mset','a',1,'b',2)return{redis.call('mget','a','b','c'),redis.call('dbsize')} 0",
     "EVAL return{redis.pcall('rename',KEYS[1],KEYS[2]),redis.pcall('sadd','ab',math.random(99))} 2 k k",
+    "EVAL return{redis.pcall('append',KEYS[1],ARGV[1]),tostring({}),math.random(99)} 1 k v",
+    "EVAL return{redis.pcall('rename',KEYS[1],KEYS[2])} 2 k k",
+    "EXISTS k k k",
+    "UNLINK k k",
+    "MSET k v k",
     "EVALSHA c4f53a1a31b152601f69ef8d54ad3ce92e176c01 0",
     "EVAL_RO return{redis.call('type',KEYS[1]),redis.call('exists','a','b','c')} 1 k",
 ];
@@ -152,7 +157,7 @@ impl Author {
             }
         }
         let local = (!foreign).then(|| Arc::new(local));
-        self.parts.push(Part { commands, local });
+        self.parts.push(Part::new(commands, local));
     }
 
     pub(super) fn end_delivery(&mut self) {

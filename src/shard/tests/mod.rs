@@ -200,6 +200,17 @@ fn shards_in_any_order_do_what_one_shard_does_at_length() {
 }
 
 #[test]
+#[should_panic(expected = "of the group")]
+fn without_fences_a_reader_sees_half_a_command() {
+    for seed in 0..200 {
+        let (script, ..) = Author::new(seed, 4).script();
+        let mut node = Node::new(seed, 4);
+        node.drop_fences();
+        node.run(&script);
+    }
+}
+
+#[test]
 fn a_sort_finds_its_patterns_keys_on_every_shard() {
     let mut author = Author::new(1, 4);
     for line in [

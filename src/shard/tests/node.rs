@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::command::{Rng, by_name, mutation};
+use crate::layout::Layout;
 use crate::resp::Protocol;
-use crate::shard::{Caller, Captured, Delivery, Shard, ShardMessage};
-use crate::slot::{shard_of, slot_of};
+use crate::shard::{Caller, Captured, Delivery, Fences, Router, Routing, Shard, ShardMessage};
+use crate::slot::{ShardSet, shard_of, slot_of};
 use crate::value::Digest;
 
 use super::{Check, DIRECT, Desk, GROUP, GROUP_DB, NOW_MS, ROW_DB, Replies, Script, group_key};
@@ -35,6 +36,9 @@ pub(super) struct Node {
     pub(super) replies: Replies,
     /// Next delivery of each shard.
     next: Vec<usize>,
+    router: Router,
+    /// The shards that need each delivery that some shard has got.
+    published: Vec<ShardSet>,
     time: usize,
     readers: Vec<Reader>,
     looks: Vec<Look>,
@@ -43,9 +47,17 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(seed: u64, shards: usize) -> Node {
+        let fences = Fences::new(shards);
+        let shard = |id| {
+            let mut shard = Shard::new(id, shards, 1);
+            shard.set_fences(fences.clone());
+            shard
+        };
         Node {
             rng: Rng::new(!seed),
-            shards: (0..shards).map(|id| Shard::new(id, shards, 1)).collect(),
+            shards: (0..shards).map(shard).collect(),
+            router: Router::new(shards, fences),
+            published: Vec::new(),
             wires: (0..shards)
                 .map(|_| (0..shards).map(|_| VecDeque::new()).collect())
                 .collect(),
@@ -139,12 +151,7 @@ impl Node {
                 1 if !behind.is_empty() => {
                     let shard = behind[self.rng.below(behind.len())];
                     if self.rng.below(pace[shard]) == 0 {
-                        let delivery = script.deliveries[self.next[shard]].clone();
-                        self.next[shard] += 1;
-                        self.on(shard, |shard, desk| {
-                            shard.deliver(delivery);
-                            shard.run(desk);
-                        });
+                        self.deliver_next(shard, script);
                     }
                 }
                 2.. if !mail.is_empty() => {
@@ -159,6 +166,34 @@ impl Node {
             }
             self.hear();
         }
+    }
+
+    /// Gives a shard its next delivery, if it needs it. All get the last one, for their log position.
+    fn deliver_next(&mut self, shard: usize, script: &Script) {
+        let number = self.next[shard];
+        let delivery = script.deliveries[number].clone();
+        self.next[shard] += 1;
+        if number == self.published.len() {
+            let routing = Routing {
+                layout: Layout::new(self.shards.len(), false),
+                keeps_change_order: number % 4 == 3,
+            };
+            self.published.push(self.router.publish(&delivery, routing));
+        }
+        if self.published[number].contains(shard) || number + 1 == script.deliveries.len() {
+            self.on(shard, |shard, desk| {
+                shard.deliver(delivery);
+                shard.run(desk);
+            });
+        }
+    }
+
+    /// Leaves the shards with fences that no router moves: a planted bug.
+    pub(super) fn drop_fences(&mut self) {
+        let shards = self.shards.len();
+        self.shards
+            .iter_mut()
+            .for_each(|shard| shard.set_fences(Fences::new(shards)));
     }
 
     /// Gives a shard a delivery that replaces its keyspace, and one turn.
@@ -244,6 +279,7 @@ impl Node {
             assert_eq!(shard.backlog(), 0, "shard {} waits for ever", shard.id());
             assert!(shard.is_free() && shard.held_reads.is_empty());
             assert!(shard.loans.is_empty() && shard.shares.is_empty());
+            assert!(!shard.is_fenced() && shard.results.is_empty());
             assert_eq!(shard.applied(), script.deliveries.last().unwrap().index);
             assert_eq!(shard.catalog(), self.shards[0].catalog());
         }

@@ -221,10 +221,10 @@ impl Node {
         for (commands, local) in batches {
             let start = payload.len();
             payload.extend(commands);
-            parts.push(Part {
-                commands: start..payload.len(),
-                local: known.then(|| Arc::new(local)),
-            });
+            parts.push(Part::new(
+                start..payload.len(),
+                known.then(|| Arc::new(local)),
+            ));
         }
         let id = self.stream.len() as u64 + 1;
         self.stream.push(Arc::new(Delivery {

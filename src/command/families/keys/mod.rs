@@ -27,15 +27,20 @@ use crate::command::spec::Outcome;
 use crate::resp::{Args, Reply};
 
 fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let removed = args.iter_from(1).filter(|key| context.remove(key)).count();
-    Ok(Reply::count(removed))
+    let removed = args.iter_from(1).enumerate().filter(|(number, key)| {
+        context.prefetch(args, *number, 1);
+        context.remove(key)
+    });
+    Ok(Reply::count(removed.count()))
 }
 
 /// `EXISTS` and `TOUCH`: a key named twice counts twice.
 fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let keys = args.iter_from(1);
-    let count = keys.filter(|key| context.entry(key).is_some()).count();
-    Ok(Reply::count(count))
+    let present = args.iter_from(1).enumerate().filter(|(number, key)| {
+        context.prefetch(args, *number, 1);
+        context.entry(key).is_some()
+    });
+    Ok(Reply::count(present.count()))
 }
 
 fn type_of<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

@@ -17,8 +17,39 @@ const NO_ROOM: Error = Error::fixed(
 
 /// The SHA-1 of a body as `EVALSHA` names it.
 pub fn sha_of(body: &[u8]) -> String {
-    let digest = Sha1::digest(body);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha::of(body).as_str().to_string()
+}
+
+/// A script's SHA-1 in lower-case hex digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Sha([u8; 40]);
+
+impl Sha {
+    pub fn of(body: &[u8]) -> Sha {
+        let (digest, mut digits) = (Sha1::digest(body), [0; 40]);
+        for (pair, byte) in digits.chunks_exact_mut(2).zip(digest) {
+            pair.copy_from_slice(
+                &[byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)]),
+            );
+        }
+        Sha(digits)
+    }
+
+    /// The argument of `EVALSHA`, in either case. `None` if no script can have it.
+    pub fn parse(text: &[u8]) -> Option<Sha> {
+        let digits: [u8; 40] = text.try_into().ok()?;
+        digits
+            .is_ascii()
+            .then(|| Sha(digits.map(|digit| digit.to_ascii_lowercase())))
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).unwrap_or_default()
+    }
 }
 
 pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

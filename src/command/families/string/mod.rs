@@ -20,12 +20,19 @@ pub(in crate::command) use specs::SPECS;
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::limits::BULK_BYTES_MAX;
+use crate::keyspace::EntryRef;
+use crate::limits::{BULK_BYTES_MAX, SHARED_BYTES_MIN};
 use crate::resp::{Args, Error, Reply};
 use crate::value::StringRef;
 
 fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(match context.read_string(args.get(1))? {
+        Some(StringRef::Bytes(bytes)) if bytes.len() >= SHARED_BYTES_MIN => {
+            let shared = context
+                .peek_entry(args.get(1))
+                .and_then(EntryRef::shared_string);
+            shared.map_or(Reply::bulk(bytes), Reply::Shared)
+        }
         Some(text) => text.reply(),
         None => Reply::Null,
     })
@@ -33,9 +40,12 @@ fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 fn mget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
-    let values = args.iter_from(1).map(|key| match context.read_string(key) {
-        Ok(Some(text)) => text.reply(),
-        _ => Reply::Null,
+    let values = args.iter_from(1).enumerate().map(|(number, key)| {
+        context.prefetch(args, number, 1);
+        match context.read_string(key) {
+            Ok(Some(text)) => text.reply(),
+            _ => Reply::Null,
+        }
     });
     Ok(Reply::Array(values.collect()))
 }

@@ -284,6 +284,7 @@ fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {
 
 fn set_all(context: &mut Context<'_>, args: Args<'_>) {
     for at in (1..args.len()).step_by(2) {
+        context.prefetch(args, at / 2, 2);
         context.gate().set_string(args.get(at), args.get(at + 1));
     }
 }

@@ -1,0 +1,79 @@
+//! Long values in a connection's output that are sent from the keyspace, without a copy.
+
+use bytes::Bytes;
+
+use crate::resp::encode_bulk_header;
+
+/// Values, each with the position in the output buffer at which it belongs.
+#[derive(Default)]
+pub struct Splices {
+    values: Vec<(usize, Bytes)>,
+    bytes: usize,
+}
+
+impl Splices {
+    /// Appends a bulk string to `out`, but for its bytes.
+    pub(super) fn push(&mut self, value: Bytes, out: &mut Vec<u8>) {
+        encode_bulk_header(value.len(), out);
+        self.bytes += value.len();
+        self.values.push((out.len(), value));
+        out.extend_from_slice(b"\r\n");
+    }
+
+    /// Bytes of the values.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    #[inline]
+    pub fn clear(&mut self) {
+        self.values.clear();
+        self.bytes = 0;
+    }
+
+    /// The whole output, of which `out` is the buffer, without its first `skipped` bytes.
+    pub fn slices<'s>(
+        &'s self,
+        out: &'s [u8],
+        mut skipped: usize,
+    ) -> impl Iterator<Item = &'s [u8]> {
+        let mut start = 0;
+        let spliced = self
+            .values
+            .iter()
+            .flat_map(move |(at, value)| [&out[std::mem::replace(&mut start, *at)..*at], value]);
+        let last = &out[self.values.last().map_or(0, |(at, _)| *at)..];
+        spliced.chain([last]).filter_map(move |slice| {
+            let dropped = skipped.min(slice.len());
+            skipped -= dropped;
+            Some(&slice[dropped..]).filter(|rest| !rest.is_empty())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partial_send_goes_on_at_any_byte() {
+        let (mut splices, mut out) = (Splices::default(), b"+OK\r\n".to_vec());
+        splices.push("first".into(), &mut out);
+        splices.push("second".into(), &mut out);
+        out.extend_from_slice(b":1\r\n");
+        let whole = b"+OK\r\n$5\r\nfirst\r\n$6\r\nsecond\r\n:1\r\n";
+        assert_eq!(out.len() + splices.bytes(), whole.len());
+        for sent in 0..=whole.len() {
+            assert_eq!(
+                splices.slices(&out, sent).collect::<Vec<_>>().concat(),
+                whole[sent..]
+            );
+        }
+    }
+}

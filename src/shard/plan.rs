@@ -1,0 +1,332 @@
+//! Routing: one pass over a batch gives each shard the list of its own commands, its *worklist*.
+//!
+//! The core that took the batch makes the plan, and the Raft core does for batches of other nodes. A plan depends on
+//! the node's number of shards and is never logged. It does not depend on the log position: commands whose shards
+//! follow from the catalog are in every worklist.
+
+use std::ops::Range;
+
+use crate::command::{
+    Reach, ScriptName, Spec, Split, by_id, each_place_without_catalog, mutation, queued_command,
+};
+use crate::layout::Layout;
+use crate::resp::{Args, Span};
+use crate::slot::{SLOTS, ShardSet, shard_of, slot_of};
+
+use super::delivery::Local;
+
+/// What a plan depends on besides its batch.
+#[derive(Debug, Clone, Copy)]
+pub struct Routing {
+    pub layout: Layout,
+    /// The order of a command's changes is observed, so no write runs in pieces.
+    pub keeps_change_order: bool,
+}
+
+impl Routing {
+    /// Where nobody observes changes.
+    pub fn unobserved(layout: Layout) -> Routing {
+        Routing {
+            layout,
+            keeps_change_order: false,
+        }
+    }
+}
+
+/// The worklists of one batch.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// Grouped by shard, and in the batch's order within each.
+    items: Vec<Item>,
+    /// Where each shard's items end.
+    ends: Vec<u32>,
+    /// The arguments of the pieces.
+    spans: Vec<Span>,
+    pub(super) splits: Vec<SplitCommand>,
+    /// The shard of each unit of the split commands.
+    owners: Vec<u8>,
+    scripts: Vec<ScriptName>,
+    /// Commands of the batch, with and without the reads.
+    pub(super) commands: u32,
+    pub(super) writes: u32,
+    /// Shards with a worklist, and those of them with a piece.
+    pub(super) involved: ShardSet,
+    pub(super) with_pieces: ShardSet,
+    /// The shard that combines the replies of pieces: the one on the clients' core, if that has one.
+    pub(super) collector: usize,
+}
+
+/// A command in a worklist.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Item {
+    /// Bytes into the batch's writes, or into its reads.
+    pub at: u32,
+    /// Commands before it in the batch, with and without the reads.
+    pub ordinal: u32,
+    pub writes: u32,
+    pub work: Work,
+}
+
+/// What a shard does about a command.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Work {
+    /// All keys are this shard's.
+    Whole,
+    /// It runs the command on its own keys, whose arguments are at these spans.
+    Piece { split: u32, start: u32, end: u32 },
+    /// It lends its keys to this shard, or runs the command if it is that shard.
+    Loan { coordinator: u8 },
+    /// A script whose keys are in one slot, of shard `home`.
+    Script { name: u32, home: u8 },
+    /// It finds out at the command's position.
+    Unplanned,
+}
+
+/// A command that runs in pieces.
+#[derive(Debug)]
+pub(super) struct SplitCommand {
+    pub kind: Split,
+    /// As in [`Item`].
+    pub at: u32,
+    pub ordinal: u32,
+    pub shards: ShardSet,
+    owners: Range<usize>,
+}
+
+impl Plan {
+    /// Routes the writes in `commands`, and the reads between them that `local` has. O(commands + keys).
+    pub fn new(commands: &[u8], local: Option<&Local>, routing: Routing) -> Plan {
+        let layout = routing.layout;
+        let origin = local.and_then(|local| layout.shard_on(local.origin));
+        let mut planner = Planner {
+            plan: Plan {
+                collector: origin.filter(|shard| *shard < layout.shards).unwrap_or(0),
+                ..Plan::default()
+            },
+            shards: layout.shards,
+            items: Vec::with_capacity(local.map_or(0, |local| local.callers.len())),
+            coordinator: None,
+            units: Vec::new(),
+            inner: Vec::new(),
+        };
+        let (mut write_at, mut read_at, mut spans) = (0, 0, Vec::new());
+        loop {
+            let ordinal = planner.plan.commands;
+            let (is_read, bytes, at) =
+                match local.map(|local| (local, local.callers.get(ordinal as usize))) {
+                    Some((_, None)) => break,
+                    None if write_at >= commands.len() => break,
+                    Some((local, Some(caller))) if caller.read => {
+                        (true, &local.reads[..], &mut read_at)
+                    }
+                    _ => (false, commands, &mut write_at),
+                };
+            let item = Item {
+                at: *at as u32,
+                ordinal,
+                writes: planner.plan.writes,
+                work: Work::Unplanned,
+            };
+            let Some(length) = planner.route(
+                item,
+                &bytes[*at..],
+                is_read || !routing.keeps_change_order,
+                &mut spans,
+            ) else {
+                // Every shard stops at it, and reports it.
+                planner.push_all(item);
+                break;
+            };
+            *at += length;
+            planner.plan.commands += 1;
+            planner.plan.writes += u32::from(!is_read);
+        }
+        planner.finish()
+    }
+
+    #[inline]
+    pub(super) fn worklist(&self, shard: usize) -> &[Item] {
+        let start = shard.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.items[start as usize..self.ends[shard] as usize]
+    }
+
+    /// The arguments of a piece of the command at the start of `bytes`.
+    #[inline]
+    pub(super) fn args<'a>(&'a self, bytes: &'a [u8], start: u32, end: u32) -> Args<'a> {
+        Args::new(bytes, &self.spans[start as usize..end as usize])
+    }
+
+    /// The shard of each key, pair or queued command.
+    #[inline]
+    pub(super) fn owners(&self, split: &SplitCommand) -> &[u8] {
+        &self.owners[split.owners.clone()]
+    }
+
+    #[inline]
+    pub(super) fn script(&self, name: u32) -> &ScriptName {
+        &self.scripts[name as usize]
+    }
+}
+
+struct Planner {
+    plan: Plan,
+    shards: usize,
+    /// In the batch's order, each with its shard.
+    items: Vec<(u8, Item)>,
+    /// Runs the batch's commands that need loans. With one shard for all of them, the lenders run ahead and it does
+    /// not wait for each loan.
+    coordinator: Option<usize>,
+    /// Scratch space: the shard and the first argument of each unit; the arguments of a queued command.
+    units: Vec<(u8, u32)>,
+    inner: Vec<Span>,
+}
+
+impl Planner {
+    /// Routes the command at the start of `bytes`, and returns its length; `None` if it is unreadable.
+    #[inline]
+    fn route(
+        &mut self,
+        item: Item,
+        bytes: &[u8],
+        may_split: bool,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let head = mutation::head(bytes)?;
+        if usize::from(head.slot) < SLOTS {
+            self.push(shard_of(head.slot, self.shards), item, Work::Whole);
+            return Some(head.length);
+        }
+        let (spec, args) = (by_id(head.id)?, mutation::args(bytes, head, spans)?);
+        if let Some((name, slot)) = ScriptName::of(spec, args) {
+            if self.plan.scripts.last() != Some(&name) {
+                self.plan.scripts.push(name);
+            }
+            let work = Work::Script {
+                name: self.plan.scripts.len() as u32 - 1,
+                home: shard_of(slot, self.shards) as u8,
+            };
+            self.push_all(Item { work, ..item });
+        } else if !may_split || self.split(item, spec, args).is_none() {
+            self.route_by_keys(item, spec, head.db, args);
+        }
+        Some(head.length)
+    }
+
+    /// Routes a command in pieces, or whole if one shard has all its keys. `None` if it does not divide.
+    fn split(&mut self, item: Item, spec: &Spec, args: Args<'_>) -> Option<()> {
+        let kind = Split::of(spec, args)?;
+        let (first, step) = kind.units();
+        let mut shards = ShardSet::default();
+        self.units.clear();
+        for at in (first..args.len()).step_by(step) {
+            let shard = match kind {
+                Split::Queued => self.shard_of_queued(args.get(at))?,
+                _ => shard_of(slot_of(args.get(at)), self.shards),
+            };
+            shards.insert(shard);
+            self.units.push((shard as u8, at as u32));
+        }
+        if shards.len() < 2 {
+            self.push(shards.iter().next().unwrap_or(0), item, Work::Whole);
+            return Some(());
+        }
+        let plan = &mut self.plan;
+        let (split, begin) = (plan.splits.len() as u32, plan.owners.len());
+        plan.owners.extend(self.units.iter().map(|unit| unit.0));
+        plan.with_pieces.extend(shards);
+        plan.splits.push(SplitCommand {
+            kind,
+            at: item.at,
+            ordinal: item.ordinal,
+            shards,
+            owners: begin..plan.owners.len(),
+        });
+        self.units.sort_unstable();
+        for units in self.units.chunk_by(|one, next| one.0 == next.0) {
+            let start = plan.spans.len() as u32;
+            plan.spans.push(args.spans()[0]);
+            for (_, at) in units {
+                plan.spans.extend(&args.spans()[*at as usize..][..step]);
+            }
+            let end = plan.spans.len() as u32;
+            let work = Work::Piece { split, start, end };
+            self.items.push((units[0].0, Item { work, ..item }));
+        }
+        Some(())
+    }
+
+    /// The one shard that a queued command needs.
+    fn shard_of_queued(&mut self, queued: &[u8]) -> Option<usize> {
+        let (spec, db, args) = queued_command(queued, &mut self.inner)?;
+        let (shards, first) = named_shards(spec, db, args, self.shards)?;
+        (Split::is_independent(spec) && shards.len() == 1).then_some(first)
+    }
+
+    fn route_by_keys(&mut self, item: Item, spec: &Spec, db: u8, args: Args<'_>) {
+        let Some((mut shards, first)) = named_shards(spec, db, args, self.shards) else {
+            return self.push_all(item);
+        };
+        if shards.len() < 2 {
+            return self.push(first, item, Work::Whole);
+        }
+        // A blocked client's command must run on the same shard each time.
+        let coordinator = match spec.waits {
+            Some(_) => first,
+            None => *self.coordinator.get_or_insert(first),
+        };
+        shards.insert(coordinator);
+        let coordinator = coordinator as u8;
+        for shard in shards.iter() {
+            self.push(shard, item, Work::Loan { coordinator });
+        }
+    }
+
+    #[inline]
+    fn push(&mut self, shard: usize, item: Item, work: Work) {
+        self.items.push((shard as u8, Item { work, ..item }));
+    }
+
+    fn push_all(&mut self, item: Item) {
+        self.items
+            .extend((0..self.shards).map(|shard| (shard as u8, item)));
+    }
+
+    /// Groups the items by shard, with a counting sort.
+    fn finish(self) -> Plan {
+        let Planner {
+            mut plan,
+            items,
+            shards,
+            ..
+        } = self;
+        plan.ends = vec![0; shards];
+        for (shard, _) in &items {
+            plan.ends[usize::from(*shard)] += 1;
+        }
+        let mut start = 0;
+        for (shard, end) in plan.ends.iter_mut().enumerate() {
+            if *end > 0 {
+                plan.involved.insert(shard);
+            }
+            start += std::mem::replace(end, start);
+        }
+        plan.items = items.iter().map(|(_, item)| *item).collect();
+        for (shard, item) in items {
+            let end = &mut plan.ends[usize::from(shard)];
+            plan.items[*end as usize] = item;
+            *end += 1;
+        }
+        plan
+    }
+}
+
+/// The shards of a command's keys, and that of the first key: 0 without keys. `None` if it may touch other keys.
+fn named_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
+    let (mut shards, mut first) = (ShardSet::default(), None);
+    let reach = each_place_without_catalog(spec, db, args, &mut |_, key| {
+        let shard = shard_of(slot_of(key), count);
+        shards.insert(shard);
+        first.get_or_insert(shard);
+    });
+    (reach == Reach::Named).then_some((shards, first.unwrap_or(0)))
+}

@@ -1,0 +1,110 @@
+//! Direct reads: those that bypass the log. They wait for the shard's fence (`router.rs`), and for lent keys.
+
+use super::delivery::Caller;
+use super::execute::{Command, Host};
+use super::router::Fences;
+use super::worker::Shard;
+
+/// A read that waits.
+pub(super) struct HeldRead {
+    origin: usize,
+    caller: Caller,
+    bytes: Vec<u8>,
+    now_ms: u64,
+}
+
+impl Shard {
+    /// Shares the fences of the node's router.
+    pub fn set_fences(&mut self, fences: Fences) {
+        self.fences = fences;
+    }
+
+    /// Whether a read that begins now has to wait for a delivery, or behind reads that do.
+    #[inline]
+    pub fn is_fenced(&self) -> bool {
+        self.fences.of(self.id) > self.finished || !self.fenced_reads.is_empty()
+    }
+
+    /// Holds a read until the shard has passed its present fence. Only after [`Shard::is_fenced`].
+    pub fn fence_read(&mut self, origin: usize, caller: Caller, bytes: Vec<u8>, now_ms: u64) {
+        let read = HeldRead {
+            origin,
+            caller,
+            bytes,
+            now_ms,
+        };
+        self.fenced_reads.push_back((self.fences.of(self.id), read));
+    }
+
+    /// Answers a read at once, or holds it.
+    pub fn read(
+        &mut self,
+        origin: usize,
+        caller: Caller,
+        bytes: &[u8],
+        now_ms: u64,
+        host: &mut impl Host,
+    ) {
+        match self.is_fenced() {
+            true => self.fence_read(origin, caller, bytes.to_vec(), now_ms),
+            false => self.read_unfenced(origin, caller, bytes, now_ms, host),
+        }
+    }
+
+    /// Runs the reads whose fence the shard has passed.
+    #[inline]
+    pub(super) fn run_fenced_reads(&mut self, host: &mut impl Host) {
+        while let Some((fence, _)) = self.fenced_reads.front()
+            && *fence <= self.finished
+            && let Some((_, read)) = self.fenced_reads.pop_front()
+        {
+            self.read_unfenced(read.origin, read.caller, &read.bytes, read.now_ms, host);
+        }
+    }
+
+    /// Runs the reads whose keys have come home.
+    pub(super) fn run_held_reads(&mut self, now_ms: u64, host: &mut impl Host) {
+        for _ in 0..self.held_reads.len() {
+            if let Some(read) = self.held_reads.pop_front() {
+                self.read_unfenced(read.origin, read.caller, &read.bytes, now_ms, host);
+            }
+        }
+    }
+
+    #[inline]
+    fn read_unfenced(
+        &mut self,
+        origin: usize,
+        caller: Caller,
+        bytes: &[u8],
+        now_ms: u64,
+        host: &mut impl Host,
+    ) {
+        if !self.is_free() && self.touches_lent(bytes) {
+            self.held_reads.push_back(HeldRead {
+                origin,
+                caller,
+                bytes: bytes.to_vec(),
+                now_ms,
+            });
+            return;
+        }
+        let Some((head, spec)) = self.decode(bytes) else {
+            return;
+        };
+        let command = Command {
+            spec,
+            head,
+            bytes,
+            caller: Some(&caller),
+            origin,
+            local: None,
+            id: (0, 0),
+            now_ms,
+            seed: 0,
+            is_legacy: false,
+            version: 0,
+        };
+        self.execute(&command, &mut [], host);
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs a shard's worklists of a delivery, on a node with several shards.
+
+use std::sync::Arc;
+
+use crate::command::{Split, mutation};
+use crate::keyspace::AHEAD;
+use crate::layout::Layout;
+
+use super::delivery::{Caller, Delivery, Part};
+use super::execute::{Command, Host};
+use super::plan::{Item, Plan, Routing, Work};
+use super::worker::{Cursor, Shard, Step};
+
+/// The keys of a piece that the worklist prefetches. A handler does so itself if it has more.
+const PIECE_KEYS_AHEAD: usize = 2;
+
+/// The caller of a command of a part, and the bytes that begin with the command.
+#[inline]
+pub(super) fn locate<'d>(
+    delivery: &'d Delivery,
+    part: &'d Part,
+    ordinal: u32,
+    at: u32,
+) -> (Option<&'d Caller>, &'d [u8]) {
+    let local = part.local.as_deref();
+    let caller = local.and_then(|local| local.callers.get(ordinal as usize));
+    let bytes = match (local, caller) {
+        (Some(local), Some(caller)) if caller.read => &local.reads,
+        _ => &delivery.payload[part.commands.clone()],
+    };
+    (caller, &bytes[at as usize..])
+}
+
+impl Shard {
+    /// The plan of a part. The router has made it, unless the delivery came without one.
+    #[inline]
+    pub(super) fn plan_of<'d>(&self, delivery: &Delivery, part: &'d Part) -> &'d Plan {
+        part.plan(
+            &delivery.payload,
+            Routing::unobserved(Layout::new(self.shards, false)),
+        )
+    }
+
+    /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next turn.
+    pub(super) fn run_worklists(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
+        while let Some(part) = delivery.parts.get(self.cursor.part) {
+            let plan = self.plan_of(delivery, part);
+            let worklist = plan.worklist(self.id);
+            while let Some(item) = worklist.get(self.cursor.item) {
+                if self.cursor.item >= self.cursor.prefetched {
+                    self.cursor.prefetched =
+                        self.cursor.item + self.prefetch_worklist(delivery, part, plan);
+                }
+                if self.step_item(delivery, part, plan, item, host) == Step::Stalled {
+                    return false;
+                }
+                self.cursor.item += 1;
+                self.cursor.ran = false;
+                if self.held.is_some() {
+                    return false;
+                }
+                if host.is_turn_over() {
+                    self.interrupted = true;
+                    return false;
+                }
+            }
+            if part.local.is_some() && plan.with_pieces.contains(self.id) {
+                self.send_pieces(delivery, plan, host);
+            }
+            self.cursor = Cursor {
+                part: self.cursor.part + 1,
+                ordinal: self.cursor.ordinal + plan.commands,
+                writes: self.cursor.writes + plan.writes,
+                has_begun: true,
+                ..Cursor::default()
+            };
+        }
+        true
+    }
+
+    /// Prefetches the keys of the next items. Returns how many items that were.
+    fn prefetch_worklist(&self, delivery: &Delivery, part: &Part, plan: &Plan) -> usize {
+        let (mut keys, mut count, mut items) = ([(0, &[][..]); AHEAD], 0, 0);
+        for item in &plan.worklist(self.id)[self.cursor.item..] {
+            if count + PIECE_KEYS_AHEAD > AHEAD {
+                break;
+            }
+            items += 1;
+            if !matches!(item.work, Work::Whole | Work::Piece { .. }) {
+                continue;
+            }
+            let (_, bytes) = locate(delivery, part, item.ordinal, item.at);
+            let mut push = |command: &[u8], key| {
+                keys[count] = (mutation::head(command).map_or(0, |head| head.db), key);
+                count += 1;
+            };
+            let Work::Piece { split, start, end } = item.work else {
+                push(bytes, mutation::first_argument(bytes).unwrap_or_default());
+                continue;
+            };
+            let kind = plan.splits[split as usize].kind;
+            let units = plan
+                .args(bytes, start, end)
+                .iter_from(1)
+                .step_by(kind.units().1);
+            for unit in units.take(PIECE_KEYS_AHEAD) {
+                match kind {
+                    Split::Queued => push(unit, mutation::first_argument(unit).unwrap_or_default()),
+                    _ => push(bytes, unit),
+                }
+            }
+        }
+        self.keyspace.prefetch(keys[..count].iter().copied());
+        items
+    }
+
+    #[inline]
+    fn step_item(
+        &mut self,
+        delivery: &Delivery,
+        part: &Part,
+        plan: &Plan,
+        item: &Item,
+        host: &mut impl Host,
+    ) -> Step {
+        let id = (delivery.id, self.cursor.ordinal + item.ordinal);
+        if Some(id) <= self.passed {
+            return Step::Done;
+        }
+        let is_confined = match item.work {
+            // If all keyspaces are here already, the script runs on them.
+            Work::Script { .. } if self.continues_gathered(id) => false,
+            Work::Script { name, .. } => self.confinement.holds(&self.catalog, plan.script(name)),
+            _ => false,
+        };
+        let may_need_all =
+            matches!(item.work, Work::Script { .. } | Work::Unplanned) && !is_confined;
+        if self.gathered.is_some() && !(may_need_all && self.continues_gathered(id)) {
+            self.give_back(None, host);
+        }
+        // The shard that replies if the command is refused.
+        let leader = match item.work {
+            Work::Whole => self.id,
+            Work::Script { home, .. } if is_confined => usize::from(home),
+            Work::Piece { split, .. } => usize::from(plan.owners(&plan.splits[split as usize])[0]),
+            Work::Loan { coordinator } => usize::from(coordinator),
+            Work::Script { .. } | Work::Unplanned => 0,
+        };
+        if is_confined && leader != self.id {
+            return Step::Done;
+        }
+        let (caller, bytes) = locate(delivery, part, item.ordinal, item.at);
+        let Some((head, spec)) = self.decode(bytes) else {
+            return Step::Stalled;
+        };
+        let place = (id.1, self.cursor.writes + item.writes);
+        let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
+        if self.is_refused(&command) {
+            if leader == self.id {
+                self.refuse(&command, host);
+            }
+            if matches!(item.work, Work::Piece { .. }) && caller.is_some() {
+                self.pieces.refused.push(item.ordinal);
+            }
+            return Step::Done;
+        }
+        match item.work {
+            _ if may_need_all => return self.step_over_shards(&command, None, host),
+            Work::Loan { .. } => return self.step_over_shards(&command, Some(leader), host),
+            _ if !self.lent.is_empty() && self.touches_lent(bytes) => return Step::Stalled,
+            Work::Piece { split, start, end } => {
+                let split = &plan.splits[split as usize];
+                let args = plan.args(bytes, start, end);
+                self.run_piece(&command, split, plan.owners(split), args, host);
+            }
+            _ => self.execute(&command, &mut [], host),
+        }
+        Step::Done
+    }
+}
