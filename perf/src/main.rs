@@ -7,6 +7,7 @@ mod ceiling;
 mod check;
 mod closed_loop;
 mod command;
+mod delay;
 mod etcd;
 mod latency;
 #[cfg(test)]
@@ -43,6 +44,7 @@ quorate-perf preload  SET of every key once
 quorate-perf ceiling  the ideal server: answers by counting bytes
 quorate-perf bare     a server that does nothing but answer, for redis-benchmark
 quorate-perf follower writes what such a server sends it to disk
+quorate-perf delay    a proxy that delays both directions
 quorate-perf probe    how slow memory is just now, for comparing times of day
 
 all:      --host 127.0.0.1 --port 6379 --connections 50 --keys 100000 --value-bytes 32
@@ -56,6 +58,7 @@ preload:  --pipeline 64
 ceiling:  --command get|set|ping
 bare:     --log FILE --followers PORT[,PORT]: a SET is answered when most have it on disk
 follower: --log FILE
+delay:    --to PORT --delay-us 500 (each way)
 commands: get set mixed set-wait incr mset lpush hset sadd zadd ping
 ";
 
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
         "ceiling" => ideal(options),
         "bare" => bare_server(options),
         "follower" => bare_follower(options),
+        "delay" => delaying_proxy(options),
         "probe" => probe_memory(options),
         _ => Err(USAGE.to_owned()),
     });
@@ -262,6 +266,14 @@ fn bare_server(mut options: Options) -> Result<(), String> {
     };
     let listener = listen(address)?;
     bare::serve(&listener, value_bytes, replicas).map_err(|error| error.to_string())
+}
+
+fn delaying_proxy(mut options: Options) -> Result<(), String> {
+    let address = address(&mut options)?;
+    let target = SocketAddr::new(address.ip(), options.take("to", 0)?);
+    let delay = Duration::from_micros(options.take("delay-us", 500)?);
+    options.finish()?;
+    delay::serve(&listen(address)?, target, delay).map_err(|error| error.to_string())
 }
 
 fn bare_follower(mut options: Options) -> Result<(), String> {

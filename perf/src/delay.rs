@@ -1,0 +1,72 @@
+//! A TCP proxy on loopback that delays each direction, as a distant link does.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::wire;
+
+/// Forwards every connection to `target`, for ever.
+pub fn serve(listener: &TcpListener, target: SocketAddr, delay: Duration) -> io::Result<()> {
+    loop {
+        let (near, _) = listener.accept()?;
+        // The target is not up yet: the caller sees its connection closed, and retries.
+        let Ok(far) = TcpStream::connect(target) else {
+            continue;
+        };
+        forward(near.try_clone()?, far.try_clone()?, delay)?;
+        forward(far, near, delay)?;
+    }
+}
+
+fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
+    to.set_nodelay(true)?;
+    let (sender, receiver) = mpsc::channel::<(Instant, Vec<u8>)>();
+    thread::spawn(move || {
+        let mut buffer = vec![0; 256 * 1024];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
+            if sender
+                .send((Instant::now() + delay, buffer[..length].to_vec()))
+                .is_err()
+            {
+                return;
+            }
+        }
+    });
+    thread::spawn(move || {
+        wire::sleep_exactly();
+        for (due, bytes) in receiver {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            if to.write_all(&bytes).is_err() {
+                break;
+            }
+        }
+        // It fails only if the connection has ended already.
+        let _ = to.shutdown(Shutdown::Both);
+    });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_directions_are_delayed() {
+        let [proxy, target] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let (address, to) = (proxy.local_addr().unwrap(), target.local_addr().unwrap());
+        let delay = Duration::from_millis(20);
+        thread::spawn(move || serve(&proxy, to, delay));
+        let (began, mut bytes) = (Instant::now(), [0; 4]);
+        let mut client = TcpStream::connect(address).unwrap();
+        client.write_all(b"ping").unwrap();
+        let (mut server, _) = target.accept().unwrap();
+        server.read_exact(&mut bytes).unwrap();
+        assert!(&bytes == b"ping" && began.elapsed() >= delay);
+        server.write_all(b"pong").unwrap();
+        client.read_exact(&mut bytes).unwrap();
+        assert!(&bytes == b"pong" && began.elapsed() >= 2 * delay);
+    }
+}
