@@ -179,6 +179,13 @@ mod tests {
             "local c local function f() return c('get', 'k') end c = redis.call return f()",
             "local function f(KEYS) return redis.call('get', KEYS[1]) end return f({'k'})",
             "local k = KEYS[1] local function f() return function() k = 'k' end end f()() redis.call('get', k)",
+            "local k, f = ARGV[1], nil
+             if #KEYS > 0 then k = KEYS[1] f = function() return redis.call('get', k) end end
+             local function g() k = 'k' end g() return f()",
+            "local k, f, g = KEYS[1]
+             for i = 1, 2 do
+                 if i == 1 then f = function() return redis.call('get', k) end else g = function() k = 'k' end end
+             end g() return f()",
             "return (",
         ] {
             assert!(!proven(source), "{source}");

@@ -159,7 +159,11 @@ impl Registers {
             value => (value, Capture::Frozen),
         };
         let register = self.0.get_mut(at)?;
-        *register = (value, register.1.max(capture));
+        // On another path, a closure relies on the value that this one could assign.
+        if register.1 > capture {
+            return None;
+        }
+        *register = (value, capture);
         Some(value)
     }
 

@@ -84,7 +84,6 @@ impl Table {
         }
     }
 
-    /// Entries in the table.
     /// Gives an empty table the segments that `entries` would lead to, so that adding them moves none.
     pub fn reserve(&mut self, entries: usize) {
         /// Entries that a segment of either size holds with few exceptions, on average.
@@ -123,6 +122,7 @@ impl Table {
         }
     }
 
+    /// Entries in the table.
     pub fn len(&self) -> usize {
         self.len
     }
