@@ -262,6 +262,11 @@ impl Client {
         self.reserve()
     }
 
+    /// Orders the next reads after the current batch, as long as an ordered request is in flight.
+    pub fn mark_batched(&mut self) {
+        self.is_batched = true;
+    }
+
     /// Reserves the place of a reply to a read that runs at the log's present position.
     #[inline]
     pub fn await_at_once(&mut self) -> u32 {

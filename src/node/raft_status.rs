@@ -10,6 +10,9 @@ use crate::error::Unavailable;
 pub trait Proposer {
     fn standing(&self) -> RaftStatus;
 
+    /// Index of the last entry that the group has appended to its log.
+    fn last_index(&self) -> u64;
+
     /// Hands over an entry, to be logged in this `term` or not at all; its end is told with `tag`.
     ///
     /// # Errors

@@ -25,6 +25,15 @@ impl Shard {
         self.fences.of(self.id) > self.finished || !self.fenced_reads.is_empty()
     }
 
+    /// The delivery that a read which starts now must wait for.
+    pub fn fence(&self) -> u64 {
+        self.fences.of(self.id)
+    }
+
+    pub fn has_passed(&self, fence: u64) -> bool {
+        fence <= self.finished
+    }
+
     /// Holds a read until the shard has passed its present fence. Only after [`Shard::is_fenced`].
     pub fn fence_read(&mut self, origin: usize, caller: Caller, bytes: Vec<u8>, now_ms: u64) {
         let read = HeldRead {

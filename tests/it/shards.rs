@@ -211,3 +211,20 @@ fn a_confined_script_holds_up_only_its_own_shard() {
         "the long one still runs"
     );
 }
+
+#[test]
+fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_brought() {
+    let server = Server::start(3, &[]);
+    let mut wire = server.wire();
+    for round in 0..50 {
+        let script = format!("return {round}");
+        let hashed = wire.call(&["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", &script]);
+        let sha = hashed.text().to_owned();
+        let pipeline = [
+            command(&["EVAL_RO", &script, "1", "a"]),
+            command(&["EVALSHA_RO", &sha, "1", "a"]),
+        ];
+        wire.send(pipeline.concat());
+        assert_eq!(wire.replies(2), [integer(round), integer(round)]);
+    }
+}

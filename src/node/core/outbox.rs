@@ -535,7 +535,10 @@ impl<C: Clients> Host for Link<'_, C> {
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
-        if matches!(message, ShardMessage::Results(_)) {
+        if matches!(
+            message,
+            ShardMessage::Results(_) | ShardMessage::Home { .. }
+        ) {
             // They become replies: see `Outboxes::flush`.
             self.out.pubsub.send_to_cores(&mut self.out.mail);
         }

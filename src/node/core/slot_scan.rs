@@ -19,6 +19,8 @@ pub(in crate::node) struct SlotScan {
     pub slot: u16,
     /// Keys wanted; `None`: only their count.
     pub keys_max: Option<usize>,
+    /// The shard's fence when the scan was requested.
+    pub fence: u64,
     /// Where to go on, in the table's order.
     pub order: u64,
     pub keys: Vec<Vec<u8>>,
@@ -40,8 +42,8 @@ impl Gathers {
         let Some(shard) = shard else {
             return false;
         };
-        // Lent keys come home first; what brings them wakes this core.
-        if !shard.is_free() {
+        // What returns the lent keys, or passes the fence, wakes this core.
+        if !shard.is_free() || !shard.has_passed(scan.fence) {
             return false;
         }
         let wanted = scan.keys_max.unwrap_or(usize::MAX);

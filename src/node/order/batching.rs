@@ -21,6 +21,9 @@ use super::forward::{Foreign, ForeignAnswer};
 use super::queue::{Run, Taker, Way};
 use super::sequencer::{Proposal, Sequencer, State};
 
+/// How soon to check again whether the group has appended the previous entry.
+const APPEND_POLL: Duration = Duration::from_micros(100);
+
 impl Sequencer {
     /// How long the next entry waits for more commands, at most.
     pub fn collects_for(&self) -> Option<Duration> {
@@ -41,13 +44,16 @@ impl State {
             return false;
         }
         let mut proposed = false;
-        while self.outgoing.len() < DELIVERIES_WAITING_MAX && self.may_propose() {
+        while self.outgoing.len() < DELIVERIES_WAITING_MAX && self.may_propose(group) {
             let tag = self.next_tag;
             let Some((payload, sync, foreign)) = self.form_entry(tag) else {
                 break;
             };
             self.next_tag += 1;
             self.write_ended = false;
+            if self.pipelines_at().is_some() {
+                self.proposed_after = group.last_index();
+            }
             self.group_commit.proposed(tag, sync, Instant::now());
             self.proposals.push_back(Proposal {
                 tag,
@@ -66,7 +72,7 @@ impl State {
     }
 
     /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
-    fn may_propose(&mut self) -> bool {
+    fn may_propose(&mut self, group: &impl Proposer) -> bool {
         let Some(at) = self.pipelines_at() else {
             return self.proposals.len() < ENTRIES_IN_FLIGHT + self.write_ended as usize;
         };
@@ -74,11 +80,19 @@ impl State {
         if self.proposals.len() >= 2 * ENTRIES_PIPELINED_MAX {
             return false;
         }
-        let is_due = self.proposals.is_empty() || at <= Instant::now();
-        if !is_due && self.commands_waiting() > 0 {
+        if self.proposals.is_empty() {
+            return true;
+        }
+        // An entry that is not appended yet may still be refused, and its successor accepted.
+        let now = Instant::now();
+        let at = match group.last_index() > self.proposed_after {
+            true => at,
+            false => at.max(now + APPEND_POLL),
+        };
+        if at > now && self.commands_waiting() > 0 {
             self.collects_until = Some(at);
         }
-        is_due
+        at <= now
     }
 
     fn pipelines_at(&self) -> Option<Instant> {

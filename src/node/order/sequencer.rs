@@ -9,8 +9,8 @@
 //! entries larger and not more.
 //!
 //! Invariants
-//! - Batches of this node enter the log in the order of the queue: while the fate of one is not
-//!   known, none behind it is sent.
+//! - Batches of this node enter the log in the order of the queue: an entry is proposed only after
+//!   the previous one was appended, and no batch is sent while the fate of an earlier one is in doubt.
 //! - A batch whose fate is not known is sent again only once it cannot be in the log any more: an
 //!   entry of a later term than its own was applied, and it was not met before.
 //! - Reads stand in the queue behind the writes of their connection. They run when they are at its
@@ -88,6 +88,8 @@ pub struct State {
     pub group_commit: GroupCommit,
     /// Entries to a distant quorum are pipelined, which goes by the clock.
     pub pipelines: bool,
+    /// The log's last index when the latest entry was proposed, while entries are pipelined.
+    pub proposed_after: u64,
     /// The next entry waits for more commands until then.
     pub collects_until: Option<Instant>,
     /// Something happened since [`Sequencer::propose`] last looked.
@@ -335,6 +337,7 @@ impl State {
             write_ended: false,
             group_commit: GroupCommit::default(),
             pipelines: true,
+            proposed_after: 0,
             collects_until: None,
             fresh: false,
             standing: RaftStatus::default(),

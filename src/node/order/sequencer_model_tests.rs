@@ -37,6 +37,10 @@ impl Proposer for Group {
         self.standing.get()
     }
 
+    fn last_index(&self) -> u64 {
+        unreachable!("the model does not pipeline")
+    }
+
     fn propose(&self, term: u64, tag: u64, payload: Bytes, _sync: bool) -> Result<(), Unavailable> {
         // Logged in that term, or not at all: the node may not have looked since it heard of another.
         if self.handing_over.get() || term != self.standing.get().term {

@@ -33,6 +33,10 @@ impl Proposer for Taken {
         }
     }
 
+    fn last_index(&self) -> u64 {
+        self.0.borrow().len() as u64
+    }
+
     fn propose(
         &self,
         _term: u64,

@@ -133,6 +133,10 @@ impl Proposer for Group {
         }
     }
 
+    fn last_index(&self) -> u64 {
+        Group::last_index(self)
+    }
+
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
         self.propose_in(term, tag, payload, sync)
     }

@@ -19,13 +19,30 @@ impl Engine {
     /// flight.
     #[inline]
     pub(super) fn read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, spec, args } = request;
-        if spec.group == Group::Scripting {
-            if !self.take_census(client, id, Scripts::One(spec, args)) {
-                return Flow::Wait;
-            }
-            self.keep_script(spec, args);
+        match request.spec.group {
+            Group::Scripting => self.read_script(client, request),
+            _ => self.route_read(client, request),
         }
+    }
+
+    #[inline(never)]
+    fn read_script(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
+        if !self.take_census(client, id, Scripts::One(spec, args)) {
+            return Flow::Wait;
+        }
+        let is_new = self.keep_script(spec, args);
+        let flow = self.route_read(client, request);
+        if is_new {
+            // A pipelined `EVALSHA_RO` must not overtake the batch that stores the script.
+            client.mark_batched();
+        }
+        flow
+    }
+
+    #[inline]
+    fn route_read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { spec, args, .. } = request;
         let Target::One(slot, shard) = self.target(spec, args) else {
             return self.read_all(client, request);
         };

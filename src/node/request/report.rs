@@ -131,6 +131,7 @@ impl Engine {
                     db,
                     slot,
                     keys_max,
+                    fence: self.shard.as_ref().map_or(0, |own| own.fence()),
                     order: 0,
                     keys: Vec::new(),
                     count: 0,

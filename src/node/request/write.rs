@@ -100,13 +100,16 @@ impl Engine {
     }
 
     /// Has every shard keep a script that comes with a read, so that `EVALSHA_RO` finds it later.
+    /// Returns whether it added a command to the batch for that.
     #[cold]
-    pub(super) fn keep_script(&mut self, spec: &Spec, args: Args<'_>) {
-        if self.has_room() && brings_new(&self.catalog, spec, args) {
+    pub(super) fn keep_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+        let is_new = self.has_room() && brings_new(&self.catalog, spec, args);
+        if is_new {
             self.writes.push(nobodys(self.core), false, |commands| {
                 let body = args.get(1);
                 mutation::write_slices(commands, KEEP, mutation::MANY, 0, &[body]);
             });
         }
+        is_new
     }
 }

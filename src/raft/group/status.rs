@@ -53,4 +53,10 @@ impl Group {
                 && only(),
         }
     }
+
+    /// Index of the last entry of this node's log; 0 if there is none.
+    pub fn last_index(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        metrics.borrow_watched().last_log_index.unwrap_or(0)
+    }
 }
