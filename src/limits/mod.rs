@@ -291,6 +291,9 @@ pub const SESSION_CALLS_TAKEN_MAX: usize = 1024;
 /// most: well below a millisecond, here and where they are removed.
 pub const EXPIRE_LOOKS: usize = 512;
 
+/// The same with a backlog, when it grows with the commands since the last look.
+pub const EXPIRE_LOOKS_MAX: usize = 8192;
+
 /// After how many ms the removal of an expired key is proposed again that is still there: the
 /// proposal may have been refused, as before a leader is known.
 pub const EXPIRE_AGAIN_MS: u64 = 1000;

@@ -153,6 +153,12 @@ impl PubSub {
         self.notifications.asked
     }
 
+    /// Whether `notify-keyspace-events` is on.
+    #[inline]
+    pub fn has_notifications(&self) -> bool {
+        self.notifications.is_on
+    }
+
     /// Notifies this node's subscribers of what a command changed.
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
         if self.notifications.is_on {

@@ -15,6 +15,12 @@ use super::worker::Shard;
 /// Of a shard's time, what slices may take beside requests: one part in this many.
 const SHARE: u32 = 4;
 
+/// How much of the time that a shard was held counts towards its capture's share afterwards.
+const CATCH_UP_MAX: Duration = Duration::from_millis(8);
+
+/// The size of the slices that catch up.
+const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
+
 /// A capture under way.
 pub struct Capture {
     feeder: Feeder,
@@ -91,11 +97,48 @@ impl Shard {
 
     /// Whether a capture is under way.
     pub fn is_capturing(&self) -> bool {
-        self.capture.is_some()
+        self.capture.is_some() || self.capture_end.is_some()
+    }
+
+    /// The time until the next slice; `None` without a capture, or while the shard is held.
+    pub fn next_slice_in(&self) -> Option<Duration> {
+        if self.capture_end.is_some() {
+            return Some(Duration::ZERO);
+        }
+        let capture = self.capture.as_ref().filter(|_| self.held.is_none())?;
+        Some(match self.keyspace.capture_early_bytes() {
+            0 => capture.next.saturating_duration_since(Instant::now()),
+            _ => Duration::ZERO,
+        })
+    }
+
+    /// Writes the slices that were due while the shard was held. The next command may hold it again before the core
+    /// gets to [`Shard::capture_turn`], so a stream of such commands would starve the checkpoint.
+    pub(super) fn catch_up_capture(&mut self) {
+        let Some(capture) = &self.capture else {
+            return;
+        };
+        let begun = Instant::now();
+        let late = begun.saturating_duration_since(capture.next);
+        loop {
+            match self.capture_turn(CATCH_UP_SLICE_BYTES) {
+                Captured::Slice => {}
+                Captured::End(result) => return self.capture_end = Some(result),
+                Captured::Nothing | Captured::Full(..) => return,
+            }
+            let has_caught_up = begun.elapsed() * SHARE >= late.min(CATCH_UP_MAX);
+            match &mut self.capture {
+                Some(capture) if !has_caught_up => capture.next = begun,
+                _ => return,
+            }
+        }
     }
 
     /// Writes the next slice of about `slice_bytes`, when it is time for it.
     pub fn capture_turn(&mut self, slice_bytes: usize) -> Captured {
+        if let Some(result) = self.capture_end.take() {
+            return Captured::End(result);
+        }
         // Where the keyspace is lent as a whole, its part in the capture is with it.
         if self.held.is_some() {
             return Captured::Nothing;

@@ -78,6 +78,8 @@ pub struct Shard {
     pool: Pool,
     compaction: Compaction,
     pub(super) capture: Option<Capture>,
+    /// The outcome of a capture that ended while it caught up, until the core collects it.
+    pub(super) capture_end: Option<Result<(), String>>,
     /// The keyspace is being replaced: it is neither the old one nor the new.
     pub(super) replacing: bool,
     /// The turn was over before the deliveries were.
@@ -147,6 +149,7 @@ impl Shard {
             pool: Pool::default(),
             compaction: Compaction::default(),
             capture: None,
+            capture_end: None,
             replacing: false,
             interrupted: false,
             spans: Vec::new(),
@@ -345,6 +348,7 @@ impl Shard {
 
     /// Takes a message of another shard. What it set free goes on with [`Shard::go_on`].
     pub fn take(&mut self, message: ShardMessage) {
+        let was_held = self.held.is_some();
         match message {
             ShardMessage::Lend {
                 id,
@@ -382,6 +386,9 @@ impl Shard {
                     self.held = None;
                 }
             }
+        }
+        if was_held && self.held.is_none() {
+            self.catch_up_capture();
         }
     }
 

@@ -228,3 +228,69 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_brought() {
         assert_eq!(wire.replies(2), [integer(round), integer(round)]);
     }
 }
+
+/// With loans, each of these commands would cost two messages for every shard but one.
+#[test]
+fn writes_in_pieces_cost_messages_by_the_batch() {
+    const COMMANDS: i64 = 2000;
+    let server = Server::start(4, &[]);
+    let mut wire = server.wire();
+    let pairs = KEYS.iter().flat_map(|key| [*key, "v"]);
+    let mset: Vec<_> = std::iter::once("MSET").chain(pairs).collect();
+    let mut transaction = command(&["MULTI"]);
+    for key in KEYS {
+        transaction.extend(command(&["SET", key, "v"]));
+    }
+    transaction.extend(command(&["EXEC"]));
+    let del = command(&[&["DEL"], &KEYS[..]].concat());
+    for (request, replies) in [(command(&mset), 1), (del, 1), (transaction, 8)] {
+        let before: i64 = wire.info("total_core_messages").parse().unwrap();
+        wire.send(request.repeat(COMMANDS as usize));
+        wire.replies(COMMANDS * replies);
+        let after: i64 = wire.info("total_core_messages").parse().unwrap();
+        assert!(after - before < COMMANDS, "{} messages", after - before);
+    }
+}
+
+/// The next such command holds a shard as soon as the previous one has released it.
+#[test]
+fn a_checkpoint_ends_under_a_stream_of_commands_that_hold_every_shard() {
+    let server = Server::start(3, &[]);
+    let mut wire = server.wire();
+    for at in 0..200 {
+        let set = wire.call(&["SETRANGE", &format!("key:{at}"), "30000", "x"]);
+        assert_eq!(set, integer(30001));
+    }
+    let script = command(&["EVAL", "return redis.call('incr', ARGV[1])", "0", "n"]);
+    for request in [script, command(&["DBSIZE"])] {
+        let mut load = server.wire();
+        load.send(request.repeat(400));
+        assert!(!wire.run("BGSAVE").is_error(""));
+        crate::kit::eventually("the checkpoint", || {
+            load.send(request.repeat(200));
+            load.replies(200);
+            wire.info("rdb_bgsave_in_progress") == "0"
+        });
+        assert_eq!(wire.info("rdb_last_bgsave_status"), "ok");
+    }
+}
+
+#[test]
+fn eviction_keeps_up_with_scripts_that_hold_every_shard() {
+    const SCRIPT: &str = "return redis.call('setrange', ARGV[1], 2000, 'x')";
+    let limit = ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
+    let server = Server::start(4, &limit);
+    let (mut wire, mut load) = (server.wire(), server.wire());
+    let batch = |round: usize| -> Vec<u8> {
+        let keys = (0..100).map(|at| format!("key:{round}:{at}"));
+        keys.flat_map(|key| command(&["EVAL", SCRIPT, "0", &key]))
+            .collect()
+    };
+    load.send([batch(0), batch(1), batch(2)].concat());
+    for round in 3..300 {
+        load.send(batch(round));
+        assert_eq!(load.replies(100), vec![integer(2001); 100]);
+    }
+    let keys = wire.run("DBSIZE").int();
+    assert!(keys < 15_000, "{keys} of 30,000 keys of 2 kB are left");
+}

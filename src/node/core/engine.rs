@@ -13,7 +13,7 @@ use crate::client::Commands;
 use crate::clock;
 use crate::config::{Config, Consistency, Durability};
 use crate::eventual::{Eventual, Runner};
-use crate::keyspace::Events;
+
 use crate::layout::Layout;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
@@ -87,6 +87,8 @@ pub struct Left {
     /// connection may have under way bounds them.
     pub reads: Vec<(usize, Commands)>,
     pub removals: Removals,
+    /// Bytes to evict that the Raft core asked for while the keyspace was lent.
+    pub eviction_bytes: Option<u64>,
     /// Connections whose users have changed and whose command may wait for a key.
     pub revised: Vec<u64>,
     /// A task waits for what the shard's keyspace is to be replaced with.
@@ -287,7 +289,7 @@ impl Engine {
     pub(in crate::node) fn routing(&self) -> Routing {
         Routing {
             layout: self.layout,
-            keeps_change_order: self.has_feed || self.out.pubsub.events() != Events::NONE,
+            keeps_change_order: self.has_feed || self.out.pubsub.has_notifications(),
         }
     }
 

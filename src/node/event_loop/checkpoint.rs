@@ -1,5 +1,7 @@
 //! A core's part in checkpoints: writing its shard slice by slice, or replacing it by the leader's snapshot.
 
+use std::time::Duration;
+
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
@@ -20,8 +22,8 @@ impl Engine {
         }
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
         match shard.capture_turn(slice_us * CAPTURE_BYTES_PER_US) {
-            // Its time comes by itself: the core stays awake.
-            Captured::Nothing | Captured::Slice => {}
+            Captured::Nothing => return false,
+            Captured::Slice => {}
             Captured::Full(feeder, bytes) => {
                 // One waits for room, however many turns come before it.
                 if !self.left.awaits_room.replace(true) {
@@ -44,6 +46,14 @@ impl Engine {
         shard.run(&mut link);
         self.forget_delivered();
         true
+    }
+
+    /// The time until the checkpoint's next slice, unless something else wakes the core for it.
+    pub(super) fn next_slice_in(&self) -> Option<Duration> {
+        let shard = self.shard.as_ref()?;
+        shard
+            .next_slice_in()
+            .filter(|_| !self.left.awaits_room.get())
     }
 
     /// Goes on with a keyspace that is being replaced: one chunk a turn, so that connections and

@@ -456,7 +456,7 @@ impl Engine {
         // Before it goes on: it may lend its keyspace again at once.
         if !shard.is_lent() {
             if was_lent {
-                self.publish_memory();
+                self.catch_up_maintenance();
             }
             for (from, number, question) in std::mem::take(&mut self.gathers.postponed) {
                 self.answer(from, number, *question, clients);

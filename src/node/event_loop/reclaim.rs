@@ -6,13 +6,13 @@
 use crate::client::Commands;
 use crate::command::{EXPIRE, TOUCH, mutation};
 use crate::keyspace::Victims;
-use crate::limits::{DATABASES, EXPIRE_LOOKS, HOLES_BYTES_MIN};
+use crate::limits::{DATABASES, HOLES_BYTES_MIN};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::nobodys;
 use crate::node::raft_status::Authority;
 use crate::rt::memory;
-use crate::shard::Caller;
+use crate::shard::{Caller, Shard};
 use crate::slot::{SLOTS, shard_of, slot_of};
 
 /// Holes are looked for where they are more than so large a part of what is in use: 1 in 16.
@@ -47,8 +47,23 @@ impl Engine {
         }
     }
 
+    /// The maintenance that had to wait while the keyspace was lent. The next command may lend it again at once.
+    pub(super) fn catch_up_maintenance(&mut self) {
+        self.publish_memory();
+        if let Some(bytes) = self.left.eviction_bytes.take() {
+            self.find_victims(bytes);
+        }
+        self.expire_logged();
+        self.scan_slot();
+        self.fill_holes(1);
+    }
+
     /// Looks for keys that may go, and tells the Raft core.
     pub(super) fn find_victims(&mut self, bytes: u64) {
+        if self.shard.as_ref().is_some_and(Shard::is_lent) {
+            *self.left.eviction_bytes.get_or_insert(0) += bytes;
+            return;
+        }
         // The Raft core must see the earlier evictions before it gets more candidates.
         self.publish_memory();
         let found = self
@@ -139,6 +154,9 @@ impl Engine {
         if !may || !self.leads() || !self.has_room() || self.is_paused() {
             return false;
         }
+        if self.shard.as_ref().is_some_and(Shard::is_lent) {
+            return false;
+        }
         let number = self.writes.number();
         let (any, more) = self.propose_expired();
         self.left.removals.proposed(any.then_some(number), more);
@@ -151,7 +169,8 @@ impl Engine {
         let Some(shard) = &mut self.shard else {
             return (false, false);
         };
-        let (mut looks, mut any) = (EXPIRE_LOOKS, false);
+        let commands = self.metrics.counters.commands_processed;
+        let (mut looks, mut any) = (self.left.removals.budget(commands), false);
         for db in 0..DATABASES {
             let database = shard.keyspace_mut().db_mut(db);
             for key in database.take_due(self.now_ms, &mut looks) {

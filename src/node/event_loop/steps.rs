@@ -189,6 +189,7 @@ impl Engine {
             .chain(freeing)
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.waits_for())
+            .chain(self.next_slice_in())
             .min();
         sooner.map_or(longest, |sooner| sooner.min(longest))
     }
