@@ -3,8 +3,9 @@
 import os
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from . import harness
@@ -65,6 +66,30 @@ def latency(servers: dict[str, Server], generator: Path, keys: int, rate: int, r
             harness.row("during a checkpoint" if is_saving else "calm", name, *figures)
 
 
+def restart(quorate: Path, valkey: Path, folders: dict[str, str], keys: int, rounds: int) -> None:
+    def own(cores: int, stack: ExitStack) -> Server:
+        return harness.quorate(stack, quorate, ["--cores", cores, "--durability", "medium"], "0,1", folders["quorate"])
+
+    starts: dict[str, Callable[[ExitStack], Server]] = {
+        "quorate, 2 cores": partial(own, 2),
+        "quorate, 1 core": partial(own, 1),
+        # Valkey loads its RDB file, which is faster than its log.
+        "valkey": lambda stack: harness.peer(stack, valkey, [], "0,1", folders["valkey"]),
+    }
+    seconds: dict[str, list[float]] = {name: [] for name in starts}
+    for _ in range(rounds):
+        for name, start in starts.items():
+            with ExitStack() as stack:
+                began = time.monotonic()
+                found = start(stack).ask("DBSIZE")
+                seconds[name].append(time.monotonic() - began)
+                if found != keys:
+                    raise RuntimeError(f"{name} came back with {found} of {keys} keys")
+    harness.header("restart on two CPUs", "seconds")
+    for name, runs in seconds.items():
+        harness.row(name, statistics.median(runs))
+
+
 def main(argv: list[str]) -> int:
     parser = harness.parser(__doc__)
     parser.add_argument("--valkey", type=Path, default=harness.PEERS[1])
@@ -81,13 +106,9 @@ def main(argv: list[str]) -> int:
     with ExitStack() as outer:
         folders = {name: harness.directory(outer) for name in ("quorate", "valkey")}
 
-        def start(stack: ExitStack, name: str, cpus: str, logged: list[str]) -> Server:
-            if name == "quorate":
-                return harness.quorate(stack, options.quorate, OWN, cpus, folders[name])
-            return harness.peer(stack, options.valkey, logged, cpus, folders[name])
-
         with ExitStack() as stack:
-            servers = {name: start(stack, name, "0", LOGGED) for name in folders}
+            servers = {"quorate": harness.quorate(stack, options.quorate, OWN, "0", folders["quorate"]),
+                       "valkey": harness.peer(stack, options.valkey, LOGGED, "0", folders["valkey"])}
             for server in servers.values():
                 harness.generate(generator, ["preload", "--port", server.port, "--keys", options.keys])
             if "latency" in options.parts:
@@ -95,19 +116,6 @@ def main(argv: list[str]) -> int:
             for server in servers.values() if "restart" in options.parts else []:
                 await_saved(server)
                 server.ask("SAVE")
-        if "restart" not in options.parts:
-            return 0
-        seconds: dict[str, list[float]] = {name: [] for name in folders}
-        for _ in range(options.rounds):
-            for name in folders:
-                with ExitStack() as stack:
-                    began = time.monotonic()
-                    # Valkey loads its RDB file, which is faster than its log.
-                    found = start(stack, name, "0,1", []).ask("DBSIZE")
-                    seconds[name].append(time.monotonic() - began)
-                    if found != options.keys:
-                        raise RuntimeError(f"{name} came back with {found} of {options.keys} keys")
-        harness.header("restart on two CPUs", "seconds")
-        for name, runs in seconds.items():
-            harness.row(name, statistics.median(runs))
+        if "restart" in options.parts:
+            restart(options.quorate, options.valkey, folders, options.keys, options.rounds)
     return 0
