@@ -112,9 +112,19 @@ fn put(value: u8, mut length: usize, out: &mut Vec<u8>) {
 
 /// Appends registers that hold this. Answers whether it is possible: no value is too high.
 pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
-    let rows = values.chunk_by(|a, b| a == b);
-    rows.for_each(|row| put(row[0].min(VALUE_MAX), row.len(), out));
-    values.iter().all(|value| *value <= VALUE_MAX)
+    const BLOCK: usize = 32;
+    let (mut rest, mut fits) = (&values[..], true);
+    while let Some(&value) = rest.first() {
+        // Most registers are in long runs of zeros: whole blocks are compared at once.
+        let blocks = rest.chunks_exact(BLOCK);
+        let skipped = BLOCK * blocks.take_while(|block| **block == [value; BLOCK]).count();
+        let same = rest[skipped..].iter().take_while(|next| **next == value);
+        let length = skipped + same.count();
+        put(value.min(VALUE_MAX), length, out);
+        fits &= value <= VALUE_MAX;
+        rest = &rest[length..];
+    }
+    fits
 }
 
 /// Raises a register of the HyperLogLog in `bytes`, if it holds less. False, and nothing is changed, where
