@@ -215,7 +215,7 @@ def program(name, options):
         binary, arguments = servers.find_installed("redis-server"), servers.redis_arguments
     elif name == "valkey":
         given = options.valkey
-        binary = Path(given) if given else servers.find_valkey(PERF)
+        binary = Path(given).resolve() if given else servers.find_valkey(PERF)
         arguments = servers.redis_arguments
     elif name == "bare":
         binary, arguments = build_generator(), servers.bare_arguments
