@@ -51,7 +51,7 @@ fn what_needs_room_is_refused_when_there_is_none() {
         queued.run("MULTI");
         queued.run("SET k transaction");
         assert_eq!(wire.run("CONFIG SET maxmemory 1"), ok());
-        eventually("it is full", || wire.run("SET k new") == error(FULL));
+        assert_eq!(wire.run("SET k new"), error(FULL));
         assert_eq!(wire.run("LPUSH list 1"), error(FULL));
         assert_eq!(wire.run("GET k"), bulk("old"));
         assert_eq!(
@@ -76,6 +76,22 @@ fn what_needs_room_is_refused_when_there_is_none() {
         assert_eq!(wire.run("CONFIG SET maxmemory 0"), ok());
         eventually("there is room", || wire.run("SET k new") == ok());
     });
+}
+
+#[test]
+fn a_new_limit_holds_on_every_core_once_it_is_acknowledged() {
+    let server = Server::start(5, &[]);
+    let mut wires: Vec<Wire> = (0..8).map(|_| server.wire()).collect();
+    for round in 0..300 {
+        for (limit, expected) in [(1, error(FULL)), (0, ok())] {
+            let line = format!("CONFIG SET maxmemory {limit}");
+            assert_eq!(wires[round % 8].run(&line), ok());
+            wires.iter_mut().for_each(|wire| wire.send("SET k v\r\n"));
+            for wire in &mut wires {
+                assert_eq!(wire.reply(), expected, "round {round}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -13,13 +13,13 @@ use crate::client::Commands;
 use crate::clock;
 use crate::config::{Config, Consistency, Durability};
 use crate::eventual::{Eventual, Runner};
-
 use crate::layout::Layout;
+use crate::limits::FRESH_TOLD_MS;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{Raft, SEED};
-use crate::node::raft_status::{Authority, NodeStatus};
+use crate::node::raft_status::{Authority, News, NodeStatus};
 use crate::rt::mesh::Mesh;
 use crate::shard::{Router, Routing, Shard};
 
@@ -290,6 +290,29 @@ impl Engine {
         Routing {
             layout: self.layout,
             keeps_change_order: self.has_feed || self.out.pubsub.has_notifications(),
+        }
+    }
+
+    /// Tells every core how the node stands, where that has changed.
+    pub(in crate::node) fn tell_stand(&mut self) {
+        let Some(raft) = &self.raft else {
+            return;
+        };
+        if let Some(index) = raft.condition.take_replay_end() {
+            self.out.pubsub.end_replay(index);
+        }
+        let news = raft.follow(&mut self.stand);
+        let fresh_ms = self.stand.fresh_ms;
+        let is_little = fresh_ms.saturating_sub(raft.fresh_told_ms.get()) < FRESH_TOLD_MS;
+        if news == News::Nothing || (news == News::Fresher && is_little) {
+            return;
+        }
+        raft.fresh_told_ms.set(fresh_ms);
+        self.barrier.oom.follow(&self.stand, &self.memory);
+        self.out.pubsub.set_peers(self.stand.has_peers());
+        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
+            let message = Message::Status(self.stand.clone());
+            self.out.mail.mesh.send(core, message);
         }
     }
 

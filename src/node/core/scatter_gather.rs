@@ -36,6 +36,8 @@ pub enum Question {
     Kill(Filter),
     /// Settings as pairs of name and value, and the names of those that change.
     Configure(Vec<(String, String)>, Vec<Name>),
+    /// Nothing. The answer shows that the core has processed its earlier messages.
+    Barrier,
     /// Keep clients waiting, or no longer.
     Pause(Option<Pause>),
     /// Forget what was counted.
@@ -236,6 +238,8 @@ pub enum Purpose {
         old_form: bool,
     },
     Done,
+    /// `CONFIG SET`, which is answered after a barrier: by then every core has the node status that results from it.
+    Configured,
     /// `WAIT`, `WAITAOF`
     Copies(Awaited),
     /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.

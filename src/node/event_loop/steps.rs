@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::limits::{FRESH_TOLD_MS, STANDING_AFTER_MS};
+use crate::limits::STANDING_AFTER_MS;
 use crate::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::raft_core::Raft;
-use crate::node::raft_status::{Authority, News};
+use crate::node::raft_status::Authority;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
@@ -119,29 +119,6 @@ impl Engine {
         self.out.flush();
         self.fill_holes(2);
         proposed
-    }
-
-    /// Tells every core how the node stands, where that has changed.
-    pub(super) fn tell_stand(&mut self) {
-        let Some(raft) = &self.raft else {
-            return;
-        };
-        if let Some(index) = raft.condition.take_replay_end() {
-            self.out.pubsub.end_replay(index);
-        }
-        let news = raft.follow(&mut self.stand);
-        let fresh_ms = self.stand.fresh_ms;
-        let is_little = fresh_ms.saturating_sub(raft.fresh_told_ms.get()) < FRESH_TOLD_MS;
-        if news == News::Nothing || (news == News::Fresher && is_little) {
-            return;
-        }
-        raft.fresh_told_ms.set(fresh_ms);
-        self.barrier.oom.follow(&self.stand, &self.memory);
-        self.out.pubsub.set_peers(self.stand.has_peers());
-        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            let message = Message::Status(self.stand.clone());
-            self.out.mail.mesh.send(core, message);
-        }
     }
 
     /// Whether all that comes to this core lately waits for the log, which is here, and no other node

@@ -127,7 +127,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     let is_for_some = !own.is_empty() || changes.password.is_some();
     let question = Question::Configure(pairs.collect(), own);
     if changes.for_all.is_empty() && changes.password.is_none() {
-        return engine.ask(client, request.id, question, Purpose::Done);
+        return engine.ask(client, request.id, question, Purpose::Configured);
     }
     if acl::is_busy(engine, client) {
         return Flow::Wait;

@@ -12,7 +12,7 @@ use crate::metrics::{
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Answer, Gather, Purpose};
+use crate::node::core::scatter_gather::{self, Answer, Gather, Purpose, Question};
 use crate::psync::put_replicas;
 use crate::pubsub::{Audience, Listened};
 use crate::resp::{Error, OwnedArgs, Reply, encode};
@@ -70,6 +70,12 @@ impl Engine {
                 let found = each!(Client in &gather.answers).find_map(|found| *found);
                 client.session.tracking.sought =
                     Some(found.map_or(Sought::NotThere, Sought::Found));
+            }
+            Purpose::Configured => {
+                let barriers = scatter_gather::each(0..self.layout.cores, Question::Barrier);
+                let caller = (gather.client, gather.seq);
+                self.gathers
+                    .scatter(&mut self.out.mail, caller, Purpose::Done, barriers);
             }
             Purpose::Declare(settings) => super::admin::declare(self, &gather, settings, client),
             _ => {

@@ -63,8 +63,10 @@ impl Engine {
             Question::Configure(pairs, names) => {
                 self.configure(&pairs);
                 clients.configure(&self.config, &names);
+                self.tell_stand();
                 Answer::Done(Ok(()))
             }
+            Question::Barrier => Answer::Done(Ok(())),
             Question::Pause(pause) => {
                 self.barrier.set_pause(pause);
                 Answer::Done(Ok(()))
