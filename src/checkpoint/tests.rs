@@ -206,9 +206,17 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
     Ok(Some((loaded, all)))
 }
 
+/// Empty if the store has just removed `dir`, as it does with a replaced image.
+fn entries_of(dir: &Path) -> Vec<std::fs::DirEntry> {
+    match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        entries => entries.unwrap().flatten().collect(),
+    }
+}
+
 pub(super) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().flatten() {
+    for entry in entries_of(from) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy(&entry.path(), &target);
@@ -222,7 +230,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
 /// Every file below `dir` with its length and when it was last written.
 fn stamps(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).unwrap().flatten() {
+    for entry in entries_of(dir) {
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => found.extend(stamps(&entry.path())),
             Ok(meta) => found.push((entry.path(), meta.len(), meta.modified().unwrap())),
