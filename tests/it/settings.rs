@@ -226,9 +226,8 @@ fn scan_meets_every_key_that_stays() {
         assert_eq!(sets.elements()[1], Value::Array(vec![bulk("types")]));
         assert!(matches!(wire.run("SCAN nonsense"), Value::Error(_)));
         assert_eq!(wire.run("KEYS stays:12?").elements().len(), 10);
-        assert!(
-            wire.run("RANDOMKEY").text().contains(':') || wire.run("RANDOMKEY") == bulk("types")
-        );
+        let drawn = wire.run("RANDOMKEY").text();
+        assert!(drawn.starts_with("stays:") || drawn == "types", "{drawn}");
     });
 }
 
