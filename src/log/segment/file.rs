@@ -75,7 +75,8 @@ pub(super) fn expect_room(place: &Path, bytes: u64) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     let free = found.f_bavail.saturating_mul(found.f_frsize);
-    match free < bytes.saturating_add(LOG_RESERVE_BYTES) {
+    // ramfs, tmpfs without a limit and some FUSE file systems report no size.
+    match found.f_blocks != 0 && free < bytes.saturating_add(LOG_RESERVE_BYTES) {
         true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
         false => Ok(()),
     }
