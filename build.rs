@@ -1,9 +1,37 @@
-//! Compiles Lua 5.1 behind `src/lua/guard.h`, which says what for.
+//! Compiles the C code: Lua, and the server's allocator.
 
 use std::env;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+    mimalloc();
+    lua();
+}
+
+/// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.
+/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/mimalloc.rs` links the result:
+/// a crate that depends on the library does not get it.
+fn mimalloc() {
+    let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
+    cc::Build::new()
+        .include(&include)
+        .file(format!("{include}/../src/static.c"))
+        .define("MI_MAX_ALIGN_SIZE", "8")
+        .define("MI_DEBUG", "0")
+        .define("MI_BUILD_RELEASE", None)
+        .define("NDEBUG", None)
+        .flag("-ftls-model=initial-exec")
+        .opt_level(3)
+        .debug(false)
+        .warnings(false)
+        .cargo_metadata(false)
+        .compile("quorate_mimalloc");
+    let out = env::var("OUT_DIR").expect("cargo says where to build");
+    println!("cargo:rustc-link-search=native={out}");
+}
+
+/// Lua 5.1 behind `src/lua/guard.h`, which says what for.
+fn lua() {
     println!("cargo:rerun-if-changed=src/lua/guard.h");
     let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
     let target = env::var("TARGET").expect("cargo says what for");

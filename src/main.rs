@@ -1,11 +1,10 @@
 //! The server: a process that is there for its node alone.
 
-use std::ffi::c_void;
+mod mimalloc;
+
 use std::process::ExitCode;
-use std::ptr::null_mut;
 use std::sync::Arc;
 
-use mimalloc::MiMalloc;
 use quorate::command;
 use quorate::config::{Config, Logging, RaftCore, Startup, VERSION};
 use quorate::database;
@@ -14,42 +13,16 @@ use quorate::error::Fatal;
 use quorate::http;
 use quorate::layout::Layout;
 use quorate::node;
-use quorate::rt::{Counted, Upkeep, descriptors_max};
+use quorate::rt::{self, Counted, descriptors_max};
 use quorate::server::{Listening, Service};
 use quorate::tls::Handshakes;
 use quorate::tools;
 
-/// Percent of a page up to which it counts as sparse.
-const SPARSE: usize = 80;
-
 #[global_allocator]
-static ALLOCATOR: Counted<MiMalloc> = Counted(MiMalloc);
-
-unsafe extern "C" {
-    /// mimalloc's own: gives back what the calling thread keeps, to the system where it is forced.
-    safe fn mi_collect(force: bool);
-
-    /// Whether less than `percent` of the page that `block` lies in is used, where it is the calling thread's
-    /// (`heap`: null for any).
-    fn mi_unsafe_heap_page_is_under_utilized(
-        heap: *mut c_void,
-        block: *mut c_void,
-        percent: usize,
-    ) -> bool;
-}
+static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    let upkeep = Upkeep {
-        collect: |is_forced| mi_collect(is_forced),
-        is_sparse: |block| {
-            // SAFETY: it reads what mimalloc knows of the page. Another thread that frees there meanwhile makes
-            // the answer a little wrong.
-            unsafe {
-                mi_unsafe_heap_page_is_under_utilized(null_mut(), block.cast_mut().cast(), SPARSE)
-            }
-        },
-    };
-    upkeep.begin();
+    mimalloc::UPKEEP.begin();
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let Some(code) = tools::run(&args) {
         return code;
@@ -103,6 +76,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     Logging::install(&config)?.keep();
     database::quiet_panics();
     descriptors_max();
+    rt::allocator::uncounted(quorate::raft::allocate_tables);
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
     let (layout, cpus) = placement(&config);

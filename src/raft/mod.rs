@@ -27,7 +27,7 @@
 //! - A witness votes by the places of entries, never leads, and keeps no payload.
 //! - Membership changes one at a time, and votes through a joint configuration.
 //! - The log behind a checkpoint goes only once the checkpoint is complete.
-//! - No type of openraft is part of what this module exports; glommio is named in `runtime/` only.
+//! - No type of openraft is part of what this module exports.
 //!
 //! Not done here: what the bytes mean (`node/`), when to make a checkpoint (`node/`, by bytes and
 //! time), which queue and core a group runs in (whoever starts it), and when to change the members
@@ -64,3 +64,9 @@ pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
     TransportCounters, TransportOptions, answer,
 };
+
+/// Allocates the tables that openraft's histograms share, once for the process: 26 MB in a build without the patch
+/// in `Cargo.toml`, else nothing.
+pub fn allocate_tables() {
+    drop(base2histogram::Histogram::<()>::new());
+}

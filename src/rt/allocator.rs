@@ -26,6 +26,14 @@ pub fn handed_out() -> Option<u64> {
     (bytes > 0).then_some(bytes as u64)
 }
 
+/// Runs `allocate`, whose memory is never freed, and leaves that out of [`handed_out`]. Before other threads start.
+pub fn uncounted(allocate: impl FnOnce()) {
+    let before = (HANDED_OUT.load(Relaxed), UNTOLD.get());
+    allocate();
+    HANDED_OUT.store(before.0, Relaxed);
+    UNTOLD.set(before.1);
+}
+
 /// An allocator and a count of its bytes, as [`good_size`] has them. To be a program's global one:
 ///
 /// ```ignore

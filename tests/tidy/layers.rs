@@ -54,6 +54,7 @@ const RANKS: &[(&str, u32)] = &[
     ("http", 14),
     ("tools", 14),
     ("main", 15),
+    ("mimalloc", 15),
 ];
 
 /// The same for what lies in `src/node/`.
@@ -128,7 +129,7 @@ fn modules_import_downward() {
     for file in sources("src") {
         let module = file.module();
         let Some(own) = rank(module) else { continue };
-        let root = if module == "main" {
+        let root = if module == "main" || module == "mimalloc" {
             "quorate::"
         } else {
             "crate::"

@@ -242,21 +242,6 @@ impl fmt::Debug for Block {
 mod tests {
     use super::*;
 
-    unsafe extern "C" {
-        fn mi_good_size(size: usize) -> usize;
-    }
-
-    #[test]
-    fn sizes_are_the_allocators() {
-        let _linked = mimalloc::MiMalloc;
-        let large = (20..29).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
-        for bytes in (1..600_000).chain(large) {
-            // SAFETY: a pure function of the size.
-            let good = unsafe { mi_good_size(bytes) };
-            assert_eq!(good_size(bytes), good, "{bytes}");
-        }
-    }
-
     #[test]
     fn equals_a_vector() {
         let mut draw = 5u64;

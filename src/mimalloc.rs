@@ -1,0 +1,84 @@
+//! The server's allocator: mimalloc, as `build.rs` compiles it. Part of the binary, not of the library.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_void;
+use std::ptr::null_mut;
+
+use quorate::rt::Upkeep;
+
+/// Percent of a page up to which it counts as sparse.
+const SPARSE: usize = 80;
+
+#[link(name = "quorate_mimalloc", kind = "static")]
+unsafe extern "C" {
+    safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
+    safe fn mi_zalloc_aligned(size: usize, alignment: usize) -> *mut u8;
+    fn mi_realloc_aligned(block: *mut u8, size: usize, alignment: usize) -> *mut u8;
+    fn mi_free(block: *mut u8);
+
+    /// Gives back what the calling thread keeps, to the system where it is forced.
+    safe fn mi_collect(force: bool);
+
+    /// Whether less than `percent` of the page that `block` lies in is used, where it is the calling thread's
+    /// (`heap`: null for any).
+    fn mi_unsafe_heap_page_is_under_utilized(
+        heap: *mut c_void,
+        block: *const u8,
+        percent: usize,
+    ) -> bool;
+}
+
+pub const UPKEEP: Upkeep = Upkeep {
+    collect: |is_forced| mi_collect(is_forced),
+    // SAFETY: it reads what mimalloc knows of the page. Another thread that frees there meanwhile makes
+    // the answer a little wrong.
+    is_sparse: |block| unsafe { mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE) },
+};
+
+pub struct MiMalloc;
+
+// SAFETY: mimalloc's functions have the contracts of these, and do not unwind.
+unsafe impl GlobalAlloc for MiMalloc {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        mi_malloc_aligned(layout.size(), layout.align())
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        mi_zalloc_aligned(layout.size(), layout.align())
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: as the caller promises.
+        unsafe { mi_free(block) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as the caller promises.
+        unsafe { mi_realloc_aligned(block, bytes, layout.align()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::rt::memory::good_size;
+
+    unsafe extern "C" {
+        safe fn mi_good_size(size: usize) -> usize;
+    }
+
+    #[test]
+    fn sizes_are_counted_as_the_allocator_rounds_them() {
+        // SAFETY: it takes no memory.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let large = (20..29).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
+        for bytes in (1..600_000).chain(large) {
+            let step = if bytes > 512 << 10 { page } else { 1 };
+            let counted = good_size(bytes).next_multiple_of(step);
+            assert_eq!(counted, mi_good_size(bytes), "{bytes}");
+        }
+    }
+}
