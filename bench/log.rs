@@ -7,32 +7,28 @@ use bytes::Bytes;
 use criterion::{Criterion, Throughput};
 use futures::channel::oneshot;
 use quorate::log::{self, Backend, Log, Options, Position, Record};
-use quorate::rt::{self, Doorbell, Parker, Placement, Ring, Settings};
+use quorate::rt::{self, Doorbell, Runtime};
 
 /// Appends after which the log before them goes.
 const PURGE_EVERY: u64 = 4096;
 
 /// How long so many appends take, one after the other. What purging takes is left out.
 fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
-    let settings = Settings {
-        name: "log".to_string(),
-        placement: Placement::Unbound,
-    };
-    let took = rt::executor::run(&settings, async {
-        let doorbell = Doorbell::new().expect("an eventfd is to be had");
-        let ring = Ring::new(Parker::new(doorbell)).expect("the kernel gives an io_uring");
-        let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
-        let (log, _) = opened.expect("the log opens");
-        // The first one since the log was opened also notes on disk what it promises.
-        ring.drive(append_all(&*log, 1, payload, sync)).await;
-        let took = ring.drive(append_all(&*log, count, payload, sync)).await;
-        let closed = ring.drive(log.close()).await;
-        closed.expect("the log closes");
-        drop(log);
-        Ring::forget_current();
-        took
-    });
-    took.expect("the kernel gives an io_uring")
+    let doorbell = Doorbell::new().expect("an eventfd is to be had");
+    let runtime = Runtime::new(rt::Backend::Uring, doorbell);
+    runtime
+        .expect("the kernel gives an io_uring")
+        .run(async |ring| {
+            let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
+            let (log, _) = opened.expect("the log opens");
+            // The first one since the log was opened also notes on disk what it promises.
+            ring.drive(append_all(&*log, 1, payload, sync)).await;
+            let took = ring.drive(append_all(&*log, count, payload, sync)).await;
+            let closed = ring.drive(log.close()).await;
+            closed.expect("the log closes");
+            drop(log);
+            took
+        })
 }
 
 async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> Duration {

@@ -4,22 +4,15 @@ use std::time::{Duration, Instant};
 
 use criterion::Criterion;
 use quorate::rt::mesh::{Mesh, mesh};
-use quorate::rt::{self, Doorbell, Parker, Placement, Ring, Settings};
+use quorate::rt::{self, Backend, Doorbell, Ring, Runtime};
 
 const LONGEST: Duration = Duration::from_secs(1);
 
 /// Ends the other core.
 const STOP: u64 = u64::MAX;
 
-fn settings(name: &str) -> Settings {
-    Settings {
-        name: name.to_string(),
-        placement: Placement::Unbound,
-    }
-}
-
-fn ring(doorbell: Doorbell) -> Ring {
-    Ring::new(Parker::new(doorbell)).expect("the kernel gives an io_uring")
+fn runtime(doorbell: Doorbell) -> Runtime {
+    Runtime::new(Backend::Uring, doorbell).expect("the kernel gives an io_uring")
 }
 
 /// The next message. Sleeps for it, or looks again and again.
@@ -40,18 +33,16 @@ async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
 
 /// Sends every message back until it is told to stop.
 fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
-    let ran = rt::executor::run(&settings("echo"), async move {
-        let ring = ring(doorbell);
+    runtime(doorbell).run(async move |ring| {
         loop {
             let message = receive(&mut mesh, &ring, sleeps).await;
             mesh.send(0, message);
             mesh.flush();
             if message == STOP {
-                return Ring::forget_current();
+                return;
             }
         }
     });
-    ran.expect("the kernel gives an io_uring");
 }
 
 /// How long so many messages there and back take, one after the other.
@@ -63,8 +54,7 @@ fn round_trips(count: u64, sleeps: bool) -> Duration {
     let (there, mut here) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));
     let bells = doorbells.clone();
     let thread = std::thread::spawn(move || echo(there, bells[1].clone(), sleeps));
-    let took = rt::executor::run(&settings("hop"), async move {
-        let ring = ring(doorbells[0].clone());
+    let took = runtime(doorbells[0].clone()).run(async move |ring| {
         // The first one waits for the other core to come up.
         let mut begun = Instant::now();
         for message in 0..=count {
@@ -79,11 +69,10 @@ fn round_trips(count: u64, sleeps: bool) -> Duration {
         here.send(1, STOP);
         here.flush();
         receive(&mut here, &ring, sleeps).await;
-        Ring::forget_current();
         took
     });
     thread.join().expect("the other core ends");
-    took.expect("the kernel gives an io_uring")
+    took
 }
 
 pub fn measure(criterion: &mut Criterion) {

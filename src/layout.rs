@@ -1,7 +1,7 @@
 //! Which core does what.
 //!
 //! With one or two cores the Raft tasks share core 0 with a shard; from three cores on they have it for
-//! themselves. `placement` in `src/main.rs` decides it, and no other code asks how many cores there are.
+//! themselves. `src/assembly/placement.rs` decides it, and no other code asks how many cores there are.
 
 /// Which core does what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use quorate::command;
-use quorate::config::{Config, Logging, RaftCore, Startup, VERSION};
+use quorate::config::{Config, Logging, Startup, VERSION};
 use quorate::database;
 use quorate::embed::{self, Parts};
 use quorate::error::Fatal;
 use quorate::http;
 use quorate::layout::Layout;
 use quorate::node;
-use quorate::rt::{self, Counted, descriptors_max};
+use quorate::rt::{self, Counted};
 use quorate::server::{Listening, Service};
 use quorate::tls::Handshakes;
 use quorate::tools;
@@ -23,7 +23,12 @@ static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
     mimalloc::UPKEEP.begin();
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    rt::raise_soft_limits();
+    let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
+    let args: Vec<String> = match args.collect() {
+        Ok(args) => args,
+        Err(_) => return fail(&Fatal::Setup("an argument is not valid UTF-8".into())),
+    };
     if let Some(code) = tools::run(&args) {
         return code;
     }
@@ -75,11 +80,10 @@ fn fail(error: &Fatal) -> ExitCode {
 fn run(config: Config) -> Result<(), Fatal> {
     Logging::install(&config)?.keep();
     database::quiet_panics();
-    descriptors_max();
     rt::allocator::uncounted(quorate::raft::allocate_tables);
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
-    let (layout, cpus) = placement(&config);
+    let (layout, cpus) = embed::placement::of_server(&config);
     // Each core opens its listeners; this thread writes the pid file.
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
     // Signals are taken by a thread of their own; every other inherits the mask.
@@ -145,49 +149,6 @@ fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listeni
     for notice in config.notices() {
         tracing::warn!("{notice}");
     }
-}
-
-/// How many cores, which does what, and the CPU of each. Pinned where CPUs are listed, or the node
-/// takes all there are: of several nodes on a machine with fewer cores each, all would take the same.
-fn placement(config: &Config) -> (Layout, Vec<usize>) {
-    let allowed = allowed_cpus();
-    let listed = config.core_list();
-    let cores = config.cores().unwrap_or(match allowed.len() {
-        // The kernel and whoever talks to it from here need the other one.
-        2 => 1,
-        cpus => cpus,
-    });
-    let dedicated = match config.raft_core() {
-        RaftCore::Auto => cores > 2,
-        RaftCore::Shared => false,
-        RaftCore::Dedicated => true,
-    };
-    let candidates = if listed.is_empty() { &allowed } else { &listed };
-    let mut cpus: Vec<usize> = candidates.iter().copied().take(cores).collect();
-    if listed.is_empty() && cores < allowed.len() {
-        cpus.clear();
-    } else if cpus.len() < cores || cpus.iter().any(|cpu| !allowed.contains(cpu)) {
-        tracing::warn!(
-            "{cores} cores requested, but only {} CPUs are available: not pinning",
-            candidates.len()
-        );
-        cpus.clear();
-    }
-    (Layout::new(cores.max(1), dedicated), cpus)
-}
-
-/// CPUs that this process may run on.
-fn allowed_cpus() -> Vec<usize> {
-    // SAFETY: sched_getaffinity fills a plain set of the size given; the macros only read it.
-    let set = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &mut set);
-        set
-    };
-    // SAFETY: `cpu` is within the set's size.
-    let cpus = (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) });
-    let cpus: Vec<usize> = cpus.collect();
-    if cpus.is_empty() { vec![0] } else { cpus }
 }
 
 /// Keeps SIGTERM, SIGINT and SIGHUP for [`wait_for_signal`].

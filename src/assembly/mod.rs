@@ -9,6 +9,7 @@ mod backup_scheduler;
 mod fronts;
 mod lifecycle;
 mod node_state;
+pub mod placement;
 mod replicaof_thread;
 mod start;
 

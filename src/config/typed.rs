@@ -325,7 +325,7 @@ impl Config {
     pub fn cores(&self) -> Option<usize> {
         match (self.int(Name::Cores), self.core_list().len()) {
             (0, 0) => None,
-            (0, listed) => Some(listed),
+            (0, listed) => Some(listed.min(crate::limits::CORES_MAX)),
             (cores, _) => Some(cores as usize),
         }
     }
@@ -341,6 +341,11 @@ impl Config {
             "dedicated" => RaftCore::Dedicated,
             _ => RaftCore::Auto,
         }
+    }
+
+    /// `auto`, `uring` or `epoll`.
+    pub fn io_backend(&self) -> &str {
+        self.text(Name::IoBackend)
     }
 
     /// How long a core under load looks for work before it sleeps.

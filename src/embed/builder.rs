@@ -7,10 +7,10 @@ use crossbeam::channel::bounded;
 
 use crate::address::NodeAddress;
 use crate::assembly::Parts;
-use crate::config::{Config, Consistency, Durability, RaftCore};
+use crate::assembly::placement;
+use crate::config::{Config, Consistency, Durability};
 use crate::discovery::{self, Discover};
 use crate::error::{Fatal, advice};
-use crate::layout::Layout;
 use crate::server::Listening;
 
 use super::node::{Node, start};
@@ -124,10 +124,10 @@ impl Builder {
     ///
     /// # Errors
     /// [`Fatal`] with what to change: a setting that is wrong, a directory that is in use, damaged
-    /// or not writable, a peer port that is taken, a kernel without io_uring. Nothing runs then.
+    /// or not writable, a peer port that is taken, an `io-backend` that the kernel refuses. Nothing runs then.
     pub fn start(self) -> Result<Node, Fatal> {
         let config = self.config()?;
-        let (layout, cpus) = placement(&config);
+        let (layout, cpus) = placement::of_embedded(&config);
         for notice in config.notices() {
             tracing::warn!("{notice}");
         }
@@ -201,23 +201,6 @@ where
         text.push(' ');
     }
     text
-}
-
-/// How many cores, and the CPU of each where they were named: an application's own threads run
-/// beside them.
-fn placement(config: &Config) -> (Layout, Vec<usize>) {
-    let cores = config.cores().unwrap_or(1).max(1);
-    let dedicated = match config.raft_core() {
-        RaftCore::Auto => cores > 2,
-        RaftCore::Shared => false,
-        RaftCore::Dedicated => true,
-    };
-    let mut cpus = config.core_list();
-    cpus.truncate(cores);
-    if cpus.len() < cores {
-        cpus.clear();
-    }
-    (Layout::new(cores, dedicated), cpus)
 }
 
 /// Starts the node on a thread that sees to its end.

@@ -31,5 +31,5 @@ pub use session::Session;
 pub use state::State;
 pub use watch::{Event, Watch};
 
-pub use crate::assembly::{Ending, Parts, Running};
+pub use crate::assembly::{Ending, Parts, Running, placement};
 pub use crate::inprocess::{Call, Calls, Error, Reply, parse};

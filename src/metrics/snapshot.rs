@@ -54,6 +54,9 @@ pub struct ServerInfo {
     pub config_file: String,
     /// As `uname`: system, release, machine.
     pub os: String,
+    /// The I/O backend in use: as `io-backend` names it, and as the kernel does.
+    pub io_backend: &'static str,
+    pub multiplexing_api: &'static str,
     /// Executors with a shard each, and whether the Raft tasks have one of their own.
     pub cores: usize,
     pub raft_core_dedicated: bool,

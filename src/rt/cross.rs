@@ -48,7 +48,7 @@ impl Crossing {
     /// the same one.
     pub fn waker(&mut self, context: &Context<'_>) -> Waker {
         let Some(ring) = Ring::current() else {
-            // Without a ring the executor sleeps in its reactor.
+            // Without a ring the executor sleeps by itself.
             return context.waker().clone();
         };
         let (number, waker) = self.0.get_or_insert_with(|| {

@@ -5,27 +5,14 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder};
 use io_uring::IoUring;
 use pin_project_lite::pin_project;
 
-/// Where an executor's thread runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placement {
-    /// On this CPU alone.
-    Pinned(usize),
-    /// Wherever the kernel puts it.
-    Unbound,
-}
-
-/// How an executor is made.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    pub name: String,
-    pub placement: Placement,
-}
+use super::backend::Backend;
+use super::local;
 
 /// glommio's registered buffers; ours are elsewhere, so the least that works.
 const IO_MEMORY_BYTES: usize = 64 * 1024;
@@ -35,80 +22,42 @@ const IO_MEMORY_BYTES: usize = 64 * 1024;
 const RING_DEPTH: usize = 128;
 
 /// glommio's preemption is not used: where its timer fires between being set and the first look at
-/// it, glommio 0.9 takes the queue of ready tasks for empty and goes to sleep on it. (Seen in one
+/// it, glommio takes the queue of ready tasks for empty and goes to sleep on it. (Seen in one
 /// run of five on a crowded machine with 1 ms, never with 100 ms and more.) A core's main task always
 /// yields or sleeps by itself, so glommio never goes to sleep beside it.
 const PREEMPT: Duration = Duration::from_secs(3600);
 
-/// How long an executor that finds no lockable memory is tried again: the kernel gives back what
-/// a process that just ended had locked only after a while.
-const MEMORY_PATIENCE: Duration = Duration::from_secs(3);
+/// The task executor of one thread.
+pub struct Executor(Option<LocalExecutor>);
 
-/// Runs `future` on a new executor on this thread until it ends.
-///
-/// # Errors
-/// When the kernel has no io_uring, forbids it, or memory may not be locked; the text says what
-/// to change.
-pub fn run<T>(settings: &Settings, future: impl Future<Output = T>) -> io::Result<T> {
-    with_memory(|| make(settings)).map(|executor| executor.run(future))
-}
+impl Executor {
+    /// glommio's for io_uring, our own for epoll.
+    ///
+    /// # Errors
+    /// When the kernel has no io_uring, forbids it, or memory may not be locked.
+    pub fn new(backend: Backend) -> io::Result<Executor> {
+        if backend == Backend::Epoll {
+            return Ok(Executor(None));
+        }
+        // glommio panics where no ring can be made.
+        drop(IoUring::new(2)?);
+        let made = LocalExecutorBuilder::default()
+            .io_memory(IO_MEMORY_BYTES)
+            .ring_depth(RING_DEPTH)
+            .preempt_timer(PREEMPT)
+            .make()?;
+        Ok(Executor(Some(made)))
+    }
 
-/// Makes what locks memory, again for a while where there is none to lock.
-pub(super) fn with_memory<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let begun = Instant::now();
-    loop {
-        match make() {
-            Err(error)
-                if error.raw_os_error() == Some(libc::ENOMEM)
-                    && begun.elapsed() < MEMORY_PATIENCE =>
-            {
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            made => return made,
+    /// Runs `future`, and the tasks that it spawns, until it ends.
+    pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        // One copy of the future's code for both executors.
+        let future: Pin<&mut dyn Future<Output = T>> = std::pin::pin!(future);
+        match &self.0 {
+            Some(glommio) => glommio.run(future),
+            None => local::run(future),
         }
     }
-}
-
-fn make(settings: &Settings) -> io::Result<LocalExecutor> {
-    // glommio panics where no ring can be made.
-    drop(IoUring::new(2)?);
-    let placement = match settings.placement {
-        Placement::Pinned(cpu) => glommio::Placement::Fixed(cpu),
-        Placement::Unbound => glommio::Placement::Unbound,
-    };
-    let made = LocalExecutorBuilder::new(placement)
-        .name(&settings.name)
-        .io_memory(IO_MEMORY_BYTES)
-        .ring_depth(RING_DEPTH)
-        .preempt_timer(PREEMPT)
-        .make();
-    made.map_err(|error| {
-        let error = io::Error::from(error);
-        // The least that glommio asks for, before the kernel is asked; it keeps only the text.
-        match error.to_string().contains("MemLockLimit") {
-            true => io::Error::from_raw_os_error(libc::ENOMEM),
-            false => error,
-        }
-    })
-}
-
-/// What to tell someone whose kernel gave no ring.
-pub fn explain(error: &io::Error) -> String {
-    let advice = match error.raw_os_error() {
-        Some(libc::ENOMEM) => {
-            "the locked memory limit (RLIMIT_MEMLOCK) is too low: raise it (ulimit -l 65536, LimitMEMLOCK=64M in a \
-             systemd unit, --ulimit memlock=67108864 for a container) or give fewer --cores"
-        }
-        Some(libc::EPERM | libc::EACCES) => {
-            "io_uring is forbidden here: set sysctl kernel.io_uring_disabled=0, or allow the \
-             io_uring system calls in the container's seccomp profile"
-        }
-        Some(libc::ENOSYS) => "this kernel has no io_uring: Linux 6.1 or later is needed",
-        Some(libc::EINVAL) => "this kernel's io_uring is too old: Linux 6.1 or later is needed",
-        Some(libc::EMFILE | libc::ENFILE) => "too few file descriptors: raise ulimit -n",
-        _ => "io_uring setup failed",
-    };
-    format!("{advice} ({error})")
 }
 
 thread_local! {
@@ -150,7 +99,54 @@ pub fn spawn(future: impl Future<Output = ()> + 'static) {
     #[cfg(feature = "sim")]
     return super::sim::spawn(future);
     #[cfg(not(feature = "sim"))]
-    glommio::spawn_local(counted(future)).detach();
+    drop(spawn_joinable(future));
+}
+
+/// As [`spawn`], with a handle for the task's value.
+pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+    // Boxed, so that neither executor's task code is compiled again for each kind of future.
+    let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
+    JoinHandle(match local::is_here() {
+        true => Joined::Local(Some(local::spawn(counted(future)).fallible())),
+        false => Joined::Glommio(glommio::spawn_local(counted(future)).detach()),
+    })
+}
+
+/// A task's value, or `None` if its executor dropped it. Dropping the handle leaves the task running.
+pub struct JoinHandle<T>(Joined<T>);
+
+enum Joined<T> {
+    Glommio(glommio::task::JoinHandle<T>),
+    Local(Option<async_task::FallibleTask<T>>),
+}
+
+impl<T> Future for JoinHandle<T> {
+    type Output = Option<T>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        match &mut self.0 {
+            Joined::Glommio(task) => Pin::new(task).poll(context),
+            Joined::Local(Some(task)) => Pin::new(task).poll(context),
+            Joined::Local(None) => unreachable!("taken only when it is dropped"),
+        }
+    }
+}
+
+impl<T> Drop for JoinHandle<T> {
+    fn drop(&mut self) {
+        if let Joined::Local(task) = &mut self.0
+            && let Some(task) = task.take()
+        {
+            task.detach();
+        }
+    }
+}
+
+/// Yields if glommio asks for it. The epoll backend's executor never does.
+pub async fn yield_if_needed() {
+    if !local::is_here() {
+        glommio::yield_if_needed().await;
+    }
 }
 
 /// Lets every other task that is ready on this executor run once.

@@ -10,10 +10,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crossbeam::channel::{SendError, Sender, unbounded};
 use futures::channel::oneshot;
-use io_uring::opcode;
-use io_uring::types::{Fd, FsyncFlags};
 
-use super::ring::Ring;
+use super::ring::{Action, Op, Ring};
 
 /// What `O_DIRECT` asks memory, offsets and lengths to be multiples of, in bytes.
 pub const BLOCK_BYTES: usize = 4096;
@@ -120,18 +118,20 @@ pub async fn write_direct(
 ) -> (io::Result<usize>, AlignedBuffer) {
     let flags = if durable { libc::RWF_DSYNC } else { 0 };
     if let Some(ring) = Ring::current() {
-        let length = buffer.len().min(u32::MAX as usize) as u32;
-        let entry = opcode::Write::new(Fd(fd), buffer.as_ptr(), length)
-            .offset(offset)
-            .rw_flags(flags)
-            .build();
+        let action = Action::Write {
+            bytes: buffer.as_ptr(),
+            length: buffer.len().min(u32::MAX as usize) as u32,
+            offset,
+            flags,
+        };
+        let op = Op { fd, action };
         if durable {
             // SAFETY: the bytes are on the heap and belong to `buffer`, which the ring keeps until
             // the write is through; moving the handle does not move them.
-            return unsafe { ring.file(entry, buffer) }.await;
+            return unsafe { ring.file(op, buffer) }.await;
         }
         // SAFETY: as above.
-        return unsafe { ring.awaited(entry, buffer) }.await;
+        return unsafe { ring.awaited(op, buffer) }.await;
     }
     blocking(move || {
         let result = write_here(fd, &buffer, offset, flags);
@@ -155,11 +155,12 @@ pub(super) fn write_here(fd: RawFd, buffer: &[u8], offset: u64, flags: i32) -> i
 /// Makes the content of `fd` durable (`fdatasync`).
 pub async fn fdatasync(fd: RawFd) -> io::Result<()> {
     if let Some(ring) = Ring::current() {
-        let entry = opcode::Fsync::new(Fd(fd))
-            .flags(FsyncFlags::DATASYNC)
-            .build();
+        let action = Action::DataSync;
         // SAFETY: the operation has no memory of its own.
-        return unsafe { ring.file(entry, ()) }.await.0.map(drop);
+        return unsafe { ring.file(Op { fd, action }, ()) }
+            .await
+            .0
+            .map(drop);
     }
     blocking(move || {
         // SAFETY: no memory is passed; the caller keeps `fd` open.
@@ -220,14 +221,8 @@ pub async fn answer<T>(receiver: oneshot::Receiver<T>) -> Option<T> {
 /// Runs `future` to its end on a fresh executor of the calling thread: the entry of unit tests.
 #[cfg(test)]
 pub fn run_test<T>(future: impl Future<Output = T>) -> T {
-    glommio::LocalExecutorBuilder::default()
-        .io_memory(64 << 10)
-        .ring_depth(128)
-        // Without one: it can make glommio sleep over runnable tasks (see `executor`).
-        .preempt_timer(std::time::Duration::from_secs(3600))
-        .make()
-        .expect("an executor starts")
-        .run(future)
+    let executor = super::executor::Executor::new(super::Backend::Uring);
+    executor.expect("an executor starts").run(future)
 }
 
 #[cfg(test)]

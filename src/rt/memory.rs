@@ -18,24 +18,16 @@ static LOOKS: AtomicU64 = AtomicU64::new(0);
 /// What is free for less than so many looks may be on its way back to the system.
 const WASTED_LOOKS: u64 = 10;
 
-/// Where a container's bound stands: cgroups of version 2, then 1.
-const BOUNDS: [&str; 2] = [
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-];
-
-/// Bytes that the machine has, or its part that this process is confined to. Read once; 0 where
+/// Bytes that the machine has, or the limit of this process' cgroup if that is lower. Read once; 0 where
 /// nobody tells.
 pub fn there_is() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
     *BYTES.get_or_init(|| {
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-        let machine = read("/proc/meminfo");
+        let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kib = machine.split_whitespace().nth(1);
-        let bytes = kib.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) * 1024;
-        let bounds = BOUNDS.into_iter().map(read);
-        let bounds = bounds.filter_map(|text| text.trim().parse::<u64>().ok());
-        bounds.fold(bytes, u64::min)
+        let kib = kib.and_then(|kib| kib.parse::<u64>().ok());
+        let limits = [kib.map(|kib| kib * 1024), super::cgroup::memory_bytes()];
+        limits.into_iter().flatten().min().unwrap_or(0)
     })
 }
 
@@ -70,7 +62,7 @@ pub fn in_use_peak() -> u64 {
 pub fn note() {
     let in_use = in_use();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
-    let wasted = private_pages().map_or(0, |pages| (pages * PAGE as u64).saturating_sub(in_use));
+    let wasted = private_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
     let looks = LOOKS.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_WASTED
         .fetch_min(wasted, Ordering::Relaxed)
@@ -84,6 +76,12 @@ pub fn note() {
 /// Bytes that are resident and have been free for a second or more: holes between what is in use. O(1).
 pub fn wasted() -> u64 {
     WASTED_BYTES.load(Ordering::Relaxed)
+}
+
+/// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.
+fn page_bytes() -> u64 {
+    // SAFETY: it takes no memory, and does not fail for this name.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
 }
 
 /// Resident pages that are neither of files nor shared.
@@ -112,11 +110,12 @@ pub fn ask<T>(at: *const T) {
 /// Up to here sizes are [`STEP`] apart, beyond it four lie between a power of two and the next.
 const FINE_MAX: usize = 64;
 
-/// What mimalloc's smallest classes are apart, as `.cargo/config.toml` has it built.
+/// What mimalloc's smallest classes are apart, as `build.rs` compiles it.
 const STEP: usize = 8;
 
-/// Size of pages of the system, to which what has no class is rounded up.
-const PAGE: usize = 4096;
+/// What an allocation without a class is rounded up to. Not the kernel's page size: all replicas must count
+/// the same.
+const LARGE_STEP: usize = 4096;
 
 /// Largest class: above it every allocation has pages of its own.
 const CLASS_MAX: usize = 512 * 1024;
@@ -129,7 +128,7 @@ pub const fn good_size(bytes: usize) -> usize {
         return bytes.next_multiple_of(STEP);
     }
     if bytes > CLASS_MAX {
-        return bytes.next_multiple_of(PAGE);
+        return bytes.next_multiple_of(LARGE_STEP);
     }
     let step = 1 << ((bytes - 1).ilog2() - 2);
     bytes.next_multiple_of(step)
@@ -142,6 +141,14 @@ mod tests {
     #[test]
     fn there_is_some() {
         assert!(there_is() > 1 << 20);
+    }
+
+    #[test]
+    fn the_page_size_is_the_kernels() {
+        let page = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let page = page.split("KernelPageSize:").nth(1).unwrap();
+        let kib: u64 = page.split_whitespace().next().unwrap().parse().unwrap();
+        assert_eq!(page_bytes(), kib * 1024);
     }
 
     #[test]

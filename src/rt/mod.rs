@@ -1,14 +1,16 @@
-//! The glommio seam: placement, tasks, timers, our own io_uring ring, cross-core rings, wakes.
+//! The runtime: executors, timers, each core's ring, cross-core queues, wakes, and the host's limits.
 //!
-//! Each core runs one stock glommio executor, for its tasks. Sockets and files go through a ring of
-//! our own ([`ring`]): glommio's lacks COOP_TASKRUN, and its TCP streams cost a poll and two calls a
-//! request. The core's main task ends its turns there ([`Ring::rest`]): the executor's other tasks
-//! run, timers fire ([`timer`]), and when nothing is left the thread sleeps in our ring, where the
-//! kernel and other cores' doorbells ([`park`]) wake it. glommio's own reactor, at whose rings a sleep
-//! and a wake cost some fifteen system calls, does not run at all.
+//! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With
+//! io_uring the executor is glommio's, but the ring is our own: glommio's lacks COOP_TASKRUN, and its TCP
+//! streams cost a poll and two calls a request. With epoll both are our own ([`backend`]). The core's main
+//! task ends its turns in the ring ([`Ring::rest`]): the executor's other tasks run, timers fire
+//! ([`timer`]), and when nothing is left the thread sleeps there until the kernel or another core's
+//! doorbell ([`park`]) wakes it. glommio's own reactor, at whose rings a sleep and a wake cost some fifteen
+//! system calls, does not run at all.
 //!
 //! Invariants
-//! - `glommio::` is named here and in `raft/runtime` alone.
+//! - `glommio::` is named here alone.
+//! - All cores of a node have the same backend, and nothing outside this module depends on which.
 //! - A ring is entered by one thread only, the one that made it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
 //! - A core that is about to sleep has said so before it looked at its queues for the last time, so
@@ -16,14 +18,14 @@
 //! - What other threads wake is awaited through [`cross_thread`], and every task is spawned by [`spawn`] or
 //!   [`counted`]: a core sleeps when none of them ran.
 //!
-//! Not done here: what the bytes mean (`resp/`, `log/`), and an epoll fallback for kernels before
-//! 6.1.
+//! Not done here: what the bytes mean (`resp/`, `log/`).
 
 pub mod allocator;
+pub mod backend;
 pub mod blocking;
-pub mod buffers;
+pub mod cgroup;
+pub mod cpus;
 mod cross;
-mod descriptors;
 #[cfg(test)]
 pub mod dice;
 mod discard;
@@ -31,16 +33,17 @@ pub mod executor;
 pub mod file;
 #[cfg(test)]
 pub mod free_port;
+mod local;
 pub mod memory;
 pub mod mesh;
 mod moment;
 #[cfg(not(feature = "sim"))]
 pub mod net;
-mod operations;
 #[cfg(not(feature = "sim"))]
 pub mod park;
 pub mod preempt;
 pub mod ring;
+mod rlimits;
 #[cfg(not(feature = "sim"))]
 pub mod scratch;
 #[cfg(feature = "sim")]
@@ -48,16 +51,18 @@ pub mod sim;
 #[cfg(test)]
 pub mod skip;
 pub mod socket;
-mod spin;
+mod threads;
 pub mod timer;
 
 pub use allocator::{Counted, Upkeep};
+pub use backend::{Backend, Runtime};
 pub use cross::{Crossing, cross_thread};
-pub use descriptors::descriptors_max;
 pub use discard::{discard, is_discarding, stand_back};
-pub use executor::{Placement, Settings, counted, sleep, spawn, yield_now};
+pub use executor::{counted, sleep, spawn, yield_now};
 pub use moment::Moment;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};
+pub use rlimits::{descriptors_max, raise_soft_limits};
 #[cfg(feature = "sim")]
 pub use sim::{net, park, scratch};
+pub use threads::CoreThread;

@@ -13,11 +13,9 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use io_uring::opcode;
-use io_uring::types::Fd;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
-use super::ring::Ring;
+use super::ring::{Action, Op, Ring};
 use super::socket;
 use crate::limits::{LOOKUPS_MAX, PEER_BACKLOG};
 
@@ -46,12 +44,13 @@ impl Stream {
     async unsafe fn operate<K: 'static>(
         &self,
         ring: &Ring,
-        entry: io_uring::squeue::Entry,
+        action: Action,
         keep: K,
     ) -> (io::Result<usize>, K) {
         let mut unfinished = Unfinished(Some(self));
+        let fd = self.0.as_raw_fd();
         // SAFETY: as the caller promises.
-        let (result, kept) = unsafe { ring.awaited(entry, (keep, self.clone())) }.await;
+        let (result, kept) = unsafe { ring.awaited(Op { fd, action }, (keep, self.clone())) }.await;
         unfinished.0 = None;
         (result, kept.0)
     }
@@ -65,9 +64,9 @@ impl Stream {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         let stream = Stream(Rc::new(socket.into()));
         let raw = Box::new(SockAddr::from(address));
-        let entry = opcode::Connect::new(stream.fd(), raw.as_ptr().cast(), raw.len()).build();
+        let action = Action::Connect(raw.as_ptr().cast(), raw.len());
         // SAFETY: the address is on the heap and kept until the operation ends.
-        unsafe { stream.operate(&ring, entry, raw) }.await.0?;
+        unsafe { stream.operate(&ring, action, raw) }.await.0?;
         stream.0.set_nodelay(true)?;
         Ok(stream)
     }
@@ -93,10 +92,10 @@ impl Stream {
         };
         let mut buffer = buffer;
         let length = buffer.len().min(i32::MAX as usize) as u32;
-        let entry = opcode::Recv::new(self.fd(), buffer.as_mut_ptr(), length).build();
+        let action = Action::Receive(buffer.as_mut_ptr(), length);
         // SAFETY: the bytes are on the heap and kept until the operation ends; moving the vector
         // does not move them.
-        unsafe { self.operate(&ring, entry, buffer) }.await
+        unsafe { self.operate(&ring, action, buffer) }.await
     }
 
     /// Sends all of `bytes`. Dropping the future ends the connection; any part of them may have been
@@ -113,11 +112,9 @@ impl Stream {
         while sent < bytes.len() {
             let rest = &bytes[sent..];
             let length = rest.len().min(i32::MAX as usize) as u32;
-            let entry = opcode::Send::new(self.fd(), rest.as_ptr(), length)
-                .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-                .build();
+            let action = Action::Send(rest.as_ptr(), length);
             // SAFETY: as in `receive`.
-            let (result, kept) = unsafe { self.operate(&ring, entry, bytes) }.await;
+            let (result, kept) = unsafe { self.operate(&ring, action, bytes) }.await;
             bytes = kept;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
@@ -156,10 +153,6 @@ impl Stream {
         let stream = Rc::into_inner(self.0).ok_or_else(shared)?;
         stream.set_nonblocking(true)?;
         Ok(stream)
-    }
-
-    fn fd(&self) -> Fd {
-        Fd(self.0.as_raw_fd())
     }
 }
 
@@ -201,12 +194,10 @@ impl Listener {
     /// # Errors
     /// As accept(2); `EINVAL` once it was closed.
     pub async fn accept(&self) -> io::Result<Stream> {
-        let nowhere = std::ptr::null_mut();
-        let entry = opcode::Accept::new(Fd(self.0.as_raw_fd()), nowhere, nowhere.cast())
-            .flags(libc::SOCK_CLOEXEC)
-            .build();
+        let (fd, action) = (self.0.as_raw_fd(), Action::Accept);
+        let op = Op { fd, action };
         // SAFETY: no memory is passed; the listener is kept until the operation ends.
-        let (accepted, _listener) = unsafe { ring()?.awaited(entry, self.clone()) }.await;
+        let (accepted, _listener) = unsafe { ring()?.awaited(op, self.clone()) }.await;
         let fd = accepted? as i32;
         // SAFETY: the descriptor is new and owned here alone.
         let stream = Stream(Rc::new(unsafe { TcpStream::from_raw_fd(fd) }));
@@ -280,15 +271,21 @@ fn ring() -> io::Result<Ring> {
 /// task as a node's: the entry of unit tests.
 #[cfg(test)]
 pub fn run_test<T: 'static>(future: impl Future<Output = T> + 'static) -> T {
-    use super::park::{Doorbell, Parker};
+    run_test_on(super::Backend::Uring, future)
+}
 
-    super::file::run_test(async {
-        let parker = Parker::new(Doorbell::new().expect("a descriptor"));
-        let ring = Ring::new(parker).expect("a ring");
-        let value = ring.drive(future).await;
-        Ring::forget_current();
-        value
-    })
+/// Runs a test on each backend.
+#[cfg(test)]
+pub fn on_each_backend(test: impl AsyncFn()) {
+    run_test_on(super::Backend::Uring, test());
+    run_test_on(super::Backend::Epoll, test());
+}
+
+#[cfg(test)]
+fn run_test_on<T>(backend: super::Backend, future: impl Future<Output = T>) -> T {
+    let doorbell = super::Doorbell::new().expect("a descriptor");
+    let runtime = super::Runtime::new(backend, doorbell).expect("a runtime");
+    runtime.run(async |ring| ring.drive(future).await)
 }
 
 #[cfg(test)]
@@ -303,7 +300,7 @@ mod tests {
 
     #[test]
     fn bytes_go_both_ways_and_an_end_is_seen() {
-        run_test(async {
+        on_each_backend(async || {
             let (listener, address) = listener();
             super::super::spawn(async move {
                 let stream = listener.accept().await.unwrap();
@@ -336,7 +333,7 @@ mod tests {
 
     #[test]
     fn names_are_looked_up_a_few_at_a_time() {
-        run_test(async {
+        on_each_backend(async || {
             let mut slow: Vec<_> = (0..LOOKUPS_MAX).map(|_| LOOKUPS.with(Arc::clone)).collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
@@ -350,7 +347,7 @@ mod tests {
 
     #[test]
     fn closing_ends_what_waits() {
-        run_test(async {
+        on_each_backend(async || {
             let (listener, address) = listener();
             let stream = Stream::connect(address).await.unwrap();
             let accepted = listener.accept().await.unwrap();
@@ -378,7 +375,7 @@ mod tests {
 
     #[test]
     fn an_operation_given_up_ends_its_connection() {
-        run_test(async {
+        on_each_backend(async || {
             let (listener, address) = listener();
             let stream = Stream::connect(address).await.unwrap();
             let accepted = listener.accept().await.unwrap();
@@ -386,8 +383,10 @@ mod tests {
             assert!(within(Duration::from_millis(5), silence).await.is_none());
             drop(stream);
             assert_eq!(accepted.receive(vec![0; 10]).await.0.unwrap(), 0);
-            // Nobody answers there, and nobody refuses: the socket must not stay behind.
-            let nowhere = Stream::connect("192.0.2.1:9".parse().unwrap());
+            // With its backlog full, a listener neither answers nor refuses: the socket must not stay behind.
+            let deaf = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
+            let deaf = deaf.local_addr().map(|address| (deaf, address)).unwrap();
+            let nowhere = Stream::connect(deaf.1);
             let _ = within(Duration::from_millis(5), nowhere).await;
             let sockets = || {
                 let open = std::fs::read_dir("/proc/self/fd").unwrap();
@@ -396,7 +395,7 @@ mod tests {
             };
             let before = sockets();
             for _ in 0..20 {
-                let nowhere = Stream::connect("192.0.2.1:9".parse().unwrap());
+                let nowhere = Stream::connect(deaf.1);
                 let _ = within(Duration::from_millis(2), nowhere).await;
             }
             super::super::sleep(Duration::from_millis(20)).await;
@@ -406,7 +405,7 @@ mod tests {
 
     #[test]
     fn names_are_looked_up() {
-        run_test(async {
+        on_each_backend(async || {
             let found = resolve("localhost", 7).await.unwrap();
             assert!(found.iter().all(|address| address.ip().is_loopback()));
             assert_eq!(

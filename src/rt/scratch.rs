@@ -7,10 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 
-use io_uring::opcode;
-use io_uring::types::Fd;
-
-use super::ring::Ring;
+use super::ring::{Action, Op, Ring};
 
 /// Bytes on a disk, through the core's own ring. Clones share them; they are gone with the last
 /// one, or with the process.
@@ -67,12 +64,15 @@ impl Scratch {
         while done < bytes.len() {
             let rest = &bytes[done..];
             let length = rest.len().min(i32::MAX as usize) as u32;
-            let entry = opcode::Write::new(self.fd(), rest.as_ptr(), length)
-                .offset(offset + done as u64)
-                .build();
+            let op = self.op(Action::Write {
+                bytes: rest.as_ptr(),
+                length,
+                offset: offset + done as u64,
+                flags: 0,
+            });
             // SAFETY: the bytes are on the heap and, like the file, kept until the operation ends;
             // moving the vector does not move them.
-            let (result, kept) = unsafe { ring.awaited(entry, (bytes, self.clone())) }.await;
+            let (result, kept) = unsafe { ring.awaited(op, (bytes, self.clone())) }.await;
             bytes = kept.0;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
@@ -93,11 +93,13 @@ impl Scratch {
         while done < length {
             let rest = &mut bytes[done..];
             let wanted = rest.len().min(i32::MAX as usize) as u32;
-            let entry = opcode::Read::new(self.fd(), rest.as_mut_ptr(), wanted)
-                .offset(offset + done as u64)
-                .build();
+            let op = self.op(Action::Read {
+                bytes: rest.as_mut_ptr(),
+                length: wanted,
+                offset: offset + done as u64,
+            });
             // SAFETY: as in `write`.
-            let (result, kept) = unsafe { ring.awaited(entry, (bytes, self.clone())) }.await;
+            let (result, kept) = unsafe { ring.awaited(op, (bytes, self.clone())) }.await;
             bytes = kept.0;
             match result? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -107,19 +109,20 @@ impl Scratch {
         Ok(bytes)
     }
 
-    fn fd(&self) -> Fd {
-        Fd(self.0.as_raw_fd())
+    fn op(&self, action: Action) -> Op {
+        let fd = self.0.as_raw_fd();
+        Op { fd, action }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::net::run_test;
+    use crate::rt::net::on_each_backend;
 
     #[test]
     fn what_was_written_is_read_and_no_file_is_left() {
-        run_test(async {
+        on_each_backend(async || {
             let folder = tempfile::tempdir().unwrap();
             let inner = folder.path().join("receiving");
             for scratch in [

@@ -46,7 +46,7 @@ thread_local! {
 /// Resolves once its duration has passed since it was made.
 pub enum Sleep {
     Own(Own),
-    /// On a thread without a ring nobody fires our own.
+    /// On a glommio executor without a ring nobody fires our own.
     Glommio(Timer),
 }
 
@@ -57,7 +57,7 @@ pub struct Own {
 
 impl Sleep {
     pub fn new(duration: Duration) -> Sleep {
-        if Ring::is_here() {
+        if Ring::is_here() || super::local::is_here() {
             let due = Instant::now() + duration;
             Sleep::Own(Own { due, number: None })
         } else {
@@ -145,14 +145,14 @@ pub(super) fn until_next() -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::net::run_test;
+    use crate::rt::net::on_each_backend;
     use crate::rt::{sleep, spawn};
     use std::cell::Cell;
     use std::rc::Rc;
 
     #[test]
     fn timers_fire_in_their_order_and_one_that_is_dropped_does_not() {
-        run_test(async {
+        on_each_backend(async || {
             let order = Rc::new(RefCell::new(Vec::new()));
             for ms in [30, 10, 20] {
                 let order = order.clone();

@@ -1,5 +1,7 @@
 //! What the core's main task and the engine ask of connections.
 
+use std::os::fd::AsRawFd;
+
 use crate::acl::User;
 use crate::client::{Client, ClientView, Clients, Wait};
 use crate::config::{Config, Name};
@@ -275,8 +277,8 @@ impl Front for Connections {
             if let Some(service) = &self.service {
                 service.stopping();
             }
-            for number in 0..self.listeners.len() {
-                ring.cancel_accept(number as u64);
+            for (number, listener) in self.listeners.iter().enumerate() {
+                ring.cancel_accept(listener.as_raw_fd(), number as u64);
             }
         }
         if self.looks_again && is_patient {

@@ -98,7 +98,7 @@ impl Connections {
         let waits = connection.waiting;
         let stands_in_line = std::mem::replace(&mut connection.in_line, waits);
         if overfed && more {
-            ring.cancel_receive(id);
+            ring.cancel_receive(connection.transport.descriptor(), id);
         } else if !more && !overfed && !left {
             self.deaf.push(id);
         }

@@ -73,7 +73,7 @@ const TESTS_ONLY: &[(&str, &str)] = &[("checkpoint", "keyspace")];
 
 /// Libraries, and where they may be named.
 const SEAMS: &[(&str, &[&str])] = &[
-    ("glommio", &["src/rt/", "src/raft/runtime/"]),
+    ("glommio", &["src/rt/"]),
     ("openraft", &["src/raft/"]),
     ("openraft_rt", &["src/raft/"]),
     ("fjall", &["src/database.rs", "src/log/", "src/checkpoint/"]),

@@ -102,6 +102,7 @@ pub struct Startup {
     pub began_ms: u64,
     /// What the process used then.
     pub used_bytes: u64,
+    pub backend: crate::rt::Backend,
     /// The log was delivered and this core's shard has not run all of it.
     pub is_recovering: bool,
     /// The node serves.
@@ -113,8 +114,9 @@ pub struct Startup {
 }
 
 impl Startup {
-    fn begin(used_bytes: u64) -> Startup {
+    fn begin(used_bytes: u64, backend: crate::rt::Backend) -> Startup {
         Startup {
+            backend,
             began_ms: clock::now_ms(),
             used_bytes,
             is_recovering: false,
@@ -153,7 +155,7 @@ impl Engine {
         shared: Shared,
     ) -> Self {
         let core = mesh.core();
-        let memory = shared.memory.clone();
+        let (memory, backend) = (shared.memory.clone(), shared.backend);
         let (router, has_feed) = (
             Router::new(layout.shards, shared.fences.clone()),
             shared.changes.is_some(),
@@ -191,7 +193,7 @@ impl Engine {
             auth_throttle: AuthThrottle::default(),
             metrics: CoreMetrics::default(),
             rate: Rate::default(),
-            startup: Startup::begin(memory.bytes()),
+            startup: Startup::begin(memory.bytes(), backend),
             memory,
             events,
             config,

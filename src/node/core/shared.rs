@@ -7,6 +7,7 @@ use crate::changes::FeedWriter;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
 use crate::pubsub;
+use crate::rt::Backend;
 use crate::shard::Fences;
 use crate::tracking::Trackers;
 
@@ -20,6 +21,7 @@ pub struct Shared {
     pub changes: Option<FeedWriter>,
     pub memory: MemoryUsage,
     pub fences: Fences,
+    pub backend: Backend,
     /// The next id in the slow log: it orders the entries of all cores.
     pub slow_ids: Arc<AtomicU64>,
 }
@@ -35,6 +37,7 @@ impl Shared {
             slow_ids: Arc::default(),
             memory: MemoryUsage::new(cores),
             fences: Fences::new(cores),
+            backend: Backend::default(),
         }
     }
 }

@@ -13,6 +13,7 @@
 //! | `log-rows` | writes the log where fjall holds it |
 //! | `log-meta` | writes the vote and the node's id |
 //! | `helper` | one for each core: calls that may block, as reads of cold files |
+//! | `file` | with epoll: the file operations of a core |
 //! | `resolve` | looks up a host's name |
 //! | `heartbeat` | speaks for a leader whose core is busy |
 //! | `discard` | frees large memory |
@@ -41,9 +42,11 @@ use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
-use crate::node::raft_core::{SEED, catalog_of_witness, let_go, start_raft, stop_raft};
+use crate::node::raft_core::{
+    SEED, catalog_of_witness, let_go, start_raft, stop_raft, wanted_backend,
+};
 use crate::rt::mesh::{Mesh, mesh};
-use crate::rt::{self, Doorbell, Parker, Placement, Ring};
+use crate::rt::{self, CoreThread, Doorbell, Ring, Runtime};
 use crate::shard::Shard;
 
 use super::front::Front;
@@ -89,10 +92,13 @@ where
         .map(|_| Doorbell::new())
         .collect::<Result<Vec<_>, _>>();
     let doorbells = doorbells.map_err(setup)?;
+    let cores = CoreThread::start_all(wanted_backend(&config), &doorbells);
+    let (backend, cores) = cores.map_err(Fatal::Setup)?;
     let (sender, events) = unbounded();
     let stop = Arc::new(AtomicBool::new(false));
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
     let (front, mut shared) = (Arc::new(front), Shared::new(layout.cores));
+    shared.backend = backend;
     let feed_bytes = config.change_feed_bytes();
     if feed_bytes > 0 {
         let folder = directory.join("changes");
@@ -104,7 +110,8 @@ where
         spawn_load(directory.join("checkpoint"), layout, loaded_index.clone())?;
     let mut store = Some(store);
     let mut threads = Vec::new();
-    for (core, mesh) in mesh::<Message>(&doorbells).into_iter().enumerate() {
+    let meshes = mesh::<Message>(&doorbells).into_iter();
+    for (core, (mesh, thread)) in meshes.zip(cores).enumerate() {
         let start = CoreStart {
             core,
             layout,
@@ -117,26 +124,22 @@ where
             } else {
                 None
             },
-            doorbell: doorbells[core].clone(),
             stop: stop.clone(),
             undrained: undrained.clone(),
             events: sender.clone(),
             shared: shared.clone(),
         };
         let (front, sender) = (front.clone(), sender.clone());
-        let thread = std::thread::Builder::new()
-            .name(format!("core-{core}"))
-            .spawn(move || {
-                let run = std::panic::AssertUnwindSafe(|| start.run(mesh, &*front));
-                let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
-                    Err(Fatal::Setup(format!(
-                        "core {core} panicked: stopping the node"
-                    )))
-                });
-                // The node is gone when nobody listens.
-                let _ = sender.send(Event::CoreEnded(core, result));
+        threads.push(thread.run(move |runtime| {
+            let run = std::panic::AssertUnwindSafe(|| start.run(runtime, mesh, &*front));
+            let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
+                Err(Fatal::Setup(format!(
+                    "core {core} panicked: stopping the node"
+                )))
             });
-        threads.push(thread.map_err(setup)?);
+            // The node is gone when nobody listens.
+            let _ = sender.send(Event::CoreEnded(core, result));
+        }));
     }
     Ok(Running {
         threads,
@@ -261,7 +264,6 @@ struct CoreStart {
     loaded_index: Arc<OnceLock<u64>>,
     /// The store, when it is loaded, on the Raft core.
     store: Option<Receiver<Result<Store, Fatal>>>,
-    doorbell: Doorbell,
     stop: Arc<AtomicBool>,
     undrained: Arc<AtomicUsize>,
     events: Sender<Event>,
@@ -271,10 +273,10 @@ struct CoreStart {
 impl CoreStart {
     fn run<F: Front>(
         self,
+        runtime: Runtime,
         mesh: Mesh<Message>,
         front: &dyn Fn(usize) -> Result<F, Fatal>,
     ) -> Result<(), Fatal> {
-        let no_ring = |error: std::io::Error| Fatal::Setup(rt::executor::explain(&error));
         // The listeners are made first: a port in use is said before anything is loaded.
         let front = front(self.core)?;
         let mut shard = self
@@ -301,23 +303,23 @@ impl CoreStart {
                 ))
             })?),
         };
-        let settings = rt::Settings {
-            name: format!("core-{}", self.core),
-            placement: self.cpu.map_or(Placement::Unbound, Placement::Pinned),
-        };
-        rt::executor::run(&settings, self.serve(mesh, shard, store, front)).map_err(no_ring)?
+        if let Some(cpu) = self.cpu
+            && let Err(error) = rt::cpus::pin(cpu)
+        {
+            tracing::warn!("cannot pin core {} to CPU {cpu}: {error}", self.core);
+        }
+        runtime.run(async |ring| self.serve(ring, mesh, shard, store, front).await)
     }
 
     async fn serve<F: Front>(
         self,
+        ring: Ring,
         mesh: Mesh<Message>,
         shard: Option<Shard>,
         store: Option<Store>,
         front: F,
     ) -> Result<(), Fatal> {
-        let no_ring = |error: std::io::Error| Fatal::Setup(rt::executor::explain(&error));
-        let parker = Parker::new(self.doorbell);
-        let ring = Ring::new(parker.clone()).map_err(no_ring)?;
+        let (parker, backend) = (ring.parker().clone(), self.shared.backend);
         let raft = match store {
             None => None,
             Some(store) => {
@@ -358,8 +360,7 @@ impl CoreStart {
         if let Some(state_machine) = state_machine {
             ring.drive(let_go(state_machine)).await;
         }
-        Ring::forget_current();
-        ran.map_err(|error| Fatal::Setup(format!("io_uring failed: {error}")))?;
+        ran.map_err(|error| Fatal::Setup(format!("{} failed: {error}", backend.api())))?;
         fault.map_or(Ok(()), Err)
     }
 }

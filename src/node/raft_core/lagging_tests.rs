@@ -19,7 +19,7 @@ use crate::node::order::submission::{Submission, nobodys};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
 use crate::raft::{Applier, Group, GroupOptions, Member};
 use crate::resp::{Args, Reply};
-use crate::rt::{self, Doorbell, Parker, Placement};
+use crate::rt::{self, Doorbell, Parker};
 use crate::shard::{Caller, Captured, Host, Shard, ShardMessage, WaiterId};
 use crate::slot::slot_of;
 use crate::value::Digest;
@@ -214,11 +214,7 @@ async fn agree(nodes: &[&Running]) {
 }
 
 fn run(test: impl Future<Output = ()>) {
-    let settings = rt::Settings {
-        name: "nodes".into(),
-        placement: Placement::Unbound,
-    };
-    rt::executor::run(&settings, test).unwrap();
+    rt::file::run_test(test);
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub use recover::recover_on;
 pub use saves::Save;
 #[cfg(feature = "sim")]
 pub use start::{Kept, start_raft_on};
-pub use start::{SEED, let_go, start_raft, stop_raft};
+pub use start::{SEED, let_go, start_raft, stop_raft, wanted_backend};
 pub use state_machine::StateMachine;
 
 use std::cell::{Cell, RefCell};

@@ -26,10 +26,12 @@ use crate::node::cluster::membership::{self, draw_id};
 use crate::node::cluster::survey;
 use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, SurvivorState};
-use crate::rt::{self, Doorbell, Parker, Placement, Ring};
+use crate::rt::{Doorbell, Runtime, backend};
 
 use super::migration::migrate;
-use super::start::{Kept, Votes, check_remembered, keep_no_longer, listen, open_log};
+use super::start::{
+    Kept, Votes, check_remembered, keep_no_longer, listen, open_log, wanted_backend,
+};
 
 /// Shows what a node has that does not run, and who else is there. Where `is_confirmed`, makes it the first
 /// node of a new cluster. Answers with what to tell who asked.
@@ -45,14 +47,11 @@ pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
     let _lock = DirectoryLock::acquire(directory)?;
     catalog::directory::enter(directory)?;
     let store = Arc::new(Store::open(&directory.join("checkpoint"))?);
-    let no_ring = |error: io::Error| Fatal::Setup(rt::executor::explain(&error));
-    let settings = rt::Settings {
-        name: "recover".to_string(),
-        placement: Placement::Unbound,
-    };
-    let recovered = async {
-        let parker = Parker::new(Doorbell::new().map_err(no_ring)?);
-        let ring = Ring::new(parker).map_err(no_ring)?;
+    let doorbell =
+        Doorbell::new().map_err(|error| Fatal::Setup(format!("cannot start: {error}")))?;
+    let start = |backend| Runtime::new(backend, doorbell.clone());
+    let runtime = backend::choose(wanted_backend(config), start).map_err(Fatal::Setup)?;
+    runtime.run(async |ring| {
         let recover = async {
             let (log, may_have_lost) = open_log(config, &store)?;
             let meta = Rc::new(Meta::open(&directory.join("meta"))?);
@@ -65,11 +64,8 @@ pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
             };
             recover_on(config, kept, is_confirmed).await
         };
-        let recovered = ring.drive(recover).await;
-        Ring::forget_current();
-        recovered
-    };
-    rt::executor::run(&settings, recovered).map_err(no_ring)?
+        ring.drive(recover).await
+    })
 }
 
 fn nothing_here(config: &Config) -> Fatal {

@@ -434,3 +434,11 @@ impl VoteStore for Votes {
         Box::pin(async move { Ok(vote) })
     }
 }
+
+/// The I/O backend that the settings ask for; `None`: the best that the kernel allows.
+pub fn wanted_backend(config: &Config) -> Option<crate::rt::Backend> {
+    use crate::rt::Backend::{Epoll, Uring};
+    [Uring, Epoll]
+        .into_iter()
+        .find(|backend| backend.name() == config.io_backend())
+}

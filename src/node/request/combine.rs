@@ -298,6 +298,8 @@ impl Engine {
             os: std::fs::read_to_string("/proc/sys/kernel/osrelease")
                 .map(|release| format!("Linux {} {}", release.trim(), std::env::consts::ARCH))
                 .unwrap_or_default(),
+            io_backend: self.startup.backend.name(),
+            multiplexing_api: self.startup.backend.api(),
             cores: self.layout.cores,
             raft_core_dedicated: self.layout.dedicated,
             durability: self.levels.durability.to_string(),

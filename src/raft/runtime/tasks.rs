@@ -1,25 +1,24 @@
-//! Tasks on glommio.
+//! Tasks on the core's executor.
 
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
-
 use super::JoinError;
-use crate::rt;
+use crate::rt::Backend;
+use crate::rt::executor::{self, Executor};
 
-/// The glommio executor that the calling task runs on, as openraft sees it.
+/// The executor that the calling task runs on, as openraft sees it: glommio's, or with epoll its stand-in.
 ///
 /// The value itself is only needed to drive an executor from outside
 /// ([`AsyncRuntime::block_on`](openraft::AsyncRuntime::block_on)); inside one, the associated
 /// functions are all there is.
-pub(in crate::raft) struct Glommio(LocalExecutor);
+pub(in crate::raft) struct Glommio(Executor);
 
 impl fmt::Debug for Glommio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Glommio({})", self.0.id())
+        f.write_str("Glommio")
     }
 }
 
@@ -27,12 +26,7 @@ impl Glommio {
     /// # Panics
     /// If the kernel does not grant an io_uring.
     pub(super) fn alone() -> Self {
-        let executor = LocalExecutorBuilder::new(Placement::Unbound)
-            .io_memory(64 * 1024)
-            .ring_depth(128)
-            .make()
-            .expect("an executor for a test");
-        Glommio(executor)
+        Glommio(Executor::new(Backend::Uring).expect("an executor for a test"))
     }
 
     pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
@@ -41,7 +35,7 @@ impl Glommio {
 }
 
 /// Waits for a spawned task's value. Dropping it leaves the task running.
-pub(in crate::raft) struct JoinHandle<T>(glommio::task::JoinHandle<Result<T, JoinError>>);
+pub(in crate::raft) struct JoinHandle<T>(executor::JoinHandle<Result<T, JoinError>>);
 
 impl<T> Future for JoinHandle<T> {
     type Output = Result<T, JoinError>;
@@ -56,10 +50,10 @@ impl<T> Future for JoinHandle<T> {
 pub(super) fn spawn<T: 'static>(
     future: impl Future<Output = Result<T, JoinError>> + 'static,
 ) -> JoinHandle<T> {
-    JoinHandle(glommio::spawn_local(rt::counted(future)).detach())
+    JoinHandle(executor::spawn_joinable(future))
 }
 
 /// Gives way to other tasks of this executor if it is time to.
 pub(in crate::raft) async fn yield_if_needed() {
-    glommio::yield_if_needed().await;
+    executor::yield_if_needed().await;
 }

@@ -1,4 +1,4 @@
-//! What a kernel may refuse: privileges, lockable memory, io_uring, descriptors.
+//! What a kernel may refuse: privileges and descriptors.
 
 use std::fs;
 use std::io;
@@ -13,12 +13,17 @@ use crate::kit::{Node, Value, ok, program};
 const NOBODY: u32 = 65534;
 
 /// Starts a node that `prepare` restricts.
-fn start(program: &Path, data: &Path, args: &[&str], prepare: impl FnOnce(&mut Command)) -> Node {
+pub fn start(
+    program: &Path,
+    data: &Path,
+    args: &[&str],
+    prepare: impl FnOnce(&mut Command),
+) -> Node {
     Node::start_prepared(program, data, args, prepare)
 }
 
 /// Has the child lower a limit of its own. Soft and hard alike.
-fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64) {
+pub fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64) {
     let limit = libc::rlimit {
         rlim_cur: value,
         rlim_max: value,
@@ -33,7 +38,7 @@ fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64)
 }
 
 /// The binary, and a directory, that an unprivileged user can use.
-fn for_nobody() -> (tempfile::TempDir, PathBuf, PathBuf) {
+pub fn for_nobody() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a directory");
     let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
     open(directory.path()).expect("an open directory");
@@ -52,45 +57,10 @@ fn for_nobody() -> (tempfile::TempDir, PathBuf, PathBuf) {
     (directory, binary, data)
 }
 
-fn nobody_with(memlock: u64) -> impl Fn(&mut Command) {
+pub fn nobody_with(memlock: u64) -> impl Fn(&mut Command) {
     move |command| {
         command.uid(NOBODY).gid(NOBODY);
         limit(command, libc::RLIMIT_MEMLOCK, memlock);
-    }
-}
-
-#[test]
-fn nobody_serves_with_8_mib_of_lockable_memory() {
-    if !is_root("nobody_serves_with_8_mib_of_lockable_memory") {
-        return;
-    }
-    let (_directory, binary, data) = for_nobody();
-    let args = ["--cores", "4", "--log-segment-size", "1mb"];
-    // Again and again at once: the kernel gives locked memory back late.
-    for round in 0..4 {
-        let mut node = start(&binary, &data, &args, nobody_with(8 << 20));
-        let mut connection = node.connect();
-        check(&mut connection, round);
-        assert_eq!(set(&mut connection, round), ok());
-        assert_eq!(connection.ask("SAVE"), ok());
-        node.kill();
-    }
-}
-
-#[test]
-fn too_little_lockable_memory_is_named() {
-    if !is_root("too_little_lockable_memory_is_named") {
-        return;
-    }
-    let (_directory, binary, data) = for_nobody();
-    // What 8 cores need is near 500, and other kernels count a little less.
-    for kib in [0, 64, 300] {
-        let mut node = start(&binary, &data, &["--cores", "8"], nobody_with(kib << 10));
-        let ended = node.wait_for_end();
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        for part in ["memory", "ulimit -l", "LimitMEMLOCK", "--cores"] {
-            assert!(ended.output.contains(part), "{part}: {}", ended.output);
-        }
     }
 }
 
@@ -107,55 +77,6 @@ fn a_directory_that_cannot_be_written_is_named() {
         assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
         let named = ended.output.contains("writable by the user");
         assert!(named, "{}", ended.output);
-    }
-}
-
-/// Has the kernel refuse io_uring_setup to the child with `errno`, as containers do.
-fn forbid_rings(command: &mut Command, errno: i32) {
-    const LOAD_NUMBER: u16 = 0x20;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
-    let filter = [
-        step(LOAD_NUMBER, 0, 0, 0),
-        step(JUMP_IF_EQUAL, 0, 1, libc::SYS_io_uring_setup as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | errno as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    // SAFETY: prctl is async-signal-safe; the filter is copied by the kernel.
-    unsafe {
-        command.pre_exec(move || {
-            let program = libc::sock_fprog {
-                len: filter.len() as u16,
-                filter: filter.as_ptr().cast_mut(),
-            };
-            let mode = libc::SECCOMP_MODE_FILTER as libc::c_ulong;
-            let one: libc::c_ulong = 1;
-            let zero: libc::c_ulong = 0;
-            if libc::prctl(libc::PR_SET_NO_NEW_PRIVS, one, zero, zero, zero) == 0
-                && libc::prctl(libc::PR_SET_SECCOMP, mode, &program) == 0
-            {
-                return Ok(());
-            }
-            Err(io::Error::last_os_error())
-        });
-    }
-}
-
-#[test]
-fn forbidden_rings_are_named() {
-    for (errno, advice) in [
-        (libc::EPERM, "kernel.io_uring_disabled=0"),
-        (libc::EPERM, "seccomp"),
-        (libc::ENOSYS, "Linux 6.1"),
-    ] {
-        let directory = tempfile::tempdir().expect("a directory");
-        let mut node = start(program(), directory.path(), &ARGS, |command| {
-            forbid_rings(command, errno);
-        });
-        let ended = node.wait_for_end();
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        assert!(ended.output.contains(advice), "{}", ended.output);
     }
 }
 

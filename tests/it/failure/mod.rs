@@ -1,7 +1,9 @@
 //! What goes wrong around a node: each time a message that says what to do, no panic, and nothing
 //! that was acknowledged is lost.
 
+mod backend;
 mod disk;
+mod host;
 mod kernel;
 mod space;
 mod start;

@@ -8,7 +8,7 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-use io_uring::squeue;
+use super::op::Op;
 
 /// Operations under way, by place.
 #[derive(Default)]
@@ -17,8 +17,8 @@ pub(super) struct Operations {
     free: Vec<u32>,
     /// One on a file has ended since the main task asked last.
     pub file_ended: bool,
-    /// What the next turn's end submits.
-    pub waiting: VecDeque<squeue::Entry>,
+    /// What the next turn's end submits, with its tag.
+    pub waiting: VecDeque<(Op, u64)>,
 }
 
 struct Operation {
@@ -35,8 +35,8 @@ pub(super) enum Ended {
 }
 
 impl Operations {
-    /// Has `entry` submitted, whose completion will bear its place and `kind`. Answers the place.
-    pub fn begin(&mut self, keep: Box<dyn Any>, entry: squeue::Entry, kind: u64) -> u32 {
+    /// Has `op` submitted, whose completion will bear its place and `kind`. Answers the place.
+    pub fn begin(&mut self, keep: Box<dyn Any>, op: Op, kind: u64) -> u32 {
         let operation = Operation {
             waker: None,
             result: None,
@@ -53,7 +53,7 @@ impl Operations {
                 self.places.len() as u32 - 1
             }
         };
-        self.waiting.push_back(entry.user_data(kind | place as u64));
+        self.waiting.push_back((op, kind | place as u64));
         place
     }
 

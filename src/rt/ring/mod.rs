@@ -1,11 +1,20 @@
-//! Our own io_uring ring, one per core.
+//! A core's queue of I/O operations, on io_uring or on epoll.
 //!
 //! Operations on clients' sockets come back as [`Completion`]s to the core's main task; those on
 //! files and on peers' sockets are futures. What is pushed is submitted at the end of the main task's
-//! turn ([`Ring::rest`]): a turn's operations, the look at what completed, and the sleep where nothing
-//! is left to do, are one system call.
+//! turn ([`Ring::rest`]), which also gathers what completed and sleeps where nothing is left to do.
 
-use std::cell::{Cell, RefCell};
+mod buffers;
+mod epoll;
+mod file_threads;
+mod op;
+mod operations;
+mod spin;
+#[cfg(all(test, not(feature = "sim")))]
+mod tests;
+mod uring;
+
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -15,23 +24,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use io_uring::types::{Fd, SubmitArgs, Timespec};
-use io_uring::{IoUring, cqueue, opcode, squeue};
-
-use super::buffers::{BUFFERS, Buffers, GROUP};
-use super::operations::{Ended, Operations};
+use self::buffers::Buffers;
+use self::epoll::Epoll;
+use self::op::Event;
+pub(super) use self::op::{Action, Op};
+use self::operations::{Ended, Operations};
+use self::spin::Spin;
+use self::uring::Uring;
+use super::backend::Backend;
 use super::park::{Doorbell, Parker};
-use super::spin::Spin;
 use super::{blocking, cross, executor, timer};
-
-/// Submissions that one turn can queue before it must enter the kernel.
-const SUBMISSIONS: u32 = 1024;
-
-/// Completions that wait to be seen; past that the kernel keeps them aside.
-const COMPLETIONS: u32 = 8192;
-
-/// `IORING_ENTER_GETEVENTS`: run deferred task work and post its completions.
-const GETEVENTS: u32 = 1;
 
 /// Longest sleep where the main task has nothing to look after.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -96,14 +98,18 @@ const KIND: u64 = 0xFF << 56;
 pub struct Ring(Rc<Inner>);
 
 struct Inner {
-    // Dropped before the buffers: closing the ring ends the kernel's use of them.
-    ring: RefCell<IoUring>,
+    // Dropped first: that ends the use of the buffers, the operations' memory and the doorbell.
+    driver: RefCell<Driver>,
     buffers: RefCell<Buffers>,
     operations: RefCell<Operations>,
     parker: Parker,
-    /// The kernel watches the core's doorbell.
-    bell_watched: Cell<bool>,
     spin: Spin,
+}
+
+#[expect(clippy::large_enum_variant, reason = "there is one for each core")]
+enum Driver {
+    Uring(Uring),
+    Epoll(Epoll),
 }
 
 thread_local! {
@@ -111,38 +117,26 @@ thread_local! {
 }
 
 impl Ring {
-    /// Makes the ring of this core and its receive buffers. `parker` is woken by completions.
+    /// Makes a ring and its receive buffers, for this thread. `parker` is woken by completions.
     ///
     /// # Errors
-    /// When the kernel has no io_uring, forbids it, is older than 6.1, or memory may not be locked.
-    pub fn new(parker: Parker) -> io::Result<Ring> {
-        let ring = executor::with_memory(|| {
-            IoUring::builder()
-                .setup_single_issuer()
-                .setup_defer_taskrun()
-                .setup_coop_taskrun()
-                .setup_taskrun_flag()
-                .setup_cqsize(COMPLETIONS)
-                .build(SUBMISSIONS)
-        })?;
-        let mut buffers = Buffers::new()?;
-        // SAFETY: the address is a page-aligned mapping of `BUFFERS` entries that outlives the
-        // ring (see the order of the fields).
-        unsafe {
-            ring.submitter()
-                .register_buf_ring_with_flags(buffers.address(), BUFFERS, GROUP, 0)?;
-        }
-        buffers.fill();
-        let ring = Ring(Rc::new(Inner {
-            ring: RefCell::new(ring),
+    /// When the kernel refuses the backend.
+    pub(super) fn new(backend: Backend, parker: Parker) -> io::Result<Ring> {
+        let (mut buffers, doorbell) = (Buffers::new()?, parker.doorbell());
+        // SAFETY: the buffers and the doorbell outlive the driver (see the order of the fields).
+        let driver = unsafe {
+            match backend {
+                Backend::Uring => Driver::Uring(Uring::new(&mut buffers, doorbell.as_raw_fd())?),
+                Backend::Epoll => Driver::Epoll(Epoll::new(&buffers, doorbell)?),
+            }
+        };
+        Ok(Ring(Rc::new(Inner {
+            driver: RefCell::new(driver),
             buffers: RefCell::new(buffers),
             operations: RefCell::default(),
             parker,
-            bell_watched: Cell::new(false),
             spin: Spin::new(),
-        }));
-        CURRENT.with(|current| *current.borrow_mut() = Some(ring.clone()));
-        Ok(ring)
+        })))
     }
 
     /// The ring of this core, where one was made.
@@ -150,9 +144,14 @@ impl Ring {
         CURRENT.with(|current| current.borrow().clone())
     }
 
-    /// Forgets this thread's ring, so that it closes with its last handle.
-    pub fn forget_current() {
-        CURRENT.with(|current| current.borrow_mut().take());
+    /// Replaces this thread's ring. A ring closes with its last handle.
+    pub(super) fn set_current(ring: Option<Ring>) {
+        drop(CURRENT.replace(ring));
+    }
+
+    /// What keeps this core awake.
+    pub fn parker(&self) -> &Parker {
+        &self.0.parker
     }
 
     /// Lets this core look for work before it sleeps, `longest` at most, where that pays.
@@ -231,76 +230,26 @@ impl Ring {
         completions: &mut Vec<Completion>,
         sleep: Option<Duration>,
     ) -> io::Result<bool> {
-        let mut ring = self.0.ring.borrow_mut();
-        self.watch_bell(&mut ring);
-        self.push_waiting(&mut ring);
+        let mut driver = self.0.driver.borrow_mut();
+        self.push_waiting(&mut driver);
         // A ring that was full leaves something out: a sleep would not hear of it.
-        let whole = self.0.bell_watched.get() && !self.has_file_to_submit();
-        let sleep = sleep.filter(|sleep| whole && !sleep.is_zero());
-        match self.submit_and_wait(&mut ring, sleep) {
-            Ok(_) => {}
-            // Completions wait to be taken first, nothing came in time, or a signal: the next turn
-            // goes on.
-            Err(error) if is_passing(&error) => {}
-            Err(error) => return Err(error),
-        }
+        let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_file_to_submit());
         let (mut any, mut came) = (false, 0);
-        for entry in ring.completion() {
-            match (decode(&entry), entry.user_data() & KIND) {
+        let each = |event: Event| {
+            match (decode(event), event.tag & KIND) {
                 (Some(completion), _) => completions.push(completion),
-                (None, FILE | AWAITED) => self.complete_operation(&entry),
-                (None, BELL) => {
-                    let more = cqueue::more(entry.flags());
-                    self.0.bell_watched.set(more);
-                }
+                (None, FILE | AWAITED) => self.complete_operation(event),
                 (None, _) => {}
             }
             any = true;
-            came += u32::from(entry.user_data() & KIND != SEND);
+            came += u32::from(event.tag & KIND != SEND);
+        };
+        match &mut *driver {
+            Driver::Uring(uring) => uring.enter(sleep, &self.0.spin, each)?,
+            Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.spin, each)?,
         }
         self.0.spin.note(came);
         Ok(any)
-    }
-
-    /// One system call, as a rule. With `sleep` it waits for a completion, which it first spins for
-    /// where that pays.
-    fn submit_and_wait(&self, ring: &mut IoUring, sleep: Option<Duration>) -> io::Result<usize> {
-        let (submitter, mut submissions, mut completed) = ring.split();
-        // SAFETY: no argument is passed; the queued entries keep their buffers alive as their
-        // `push`es say.
-        let look = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
-        let to_submit = submissions.len() as u32;
-        let Some(mut sleep) = sleep else {
-            return look(to_submit);
-        };
-        if self.0.spin.pays() {
-            let looked = look(to_submit);
-            submissions.sync();
-            completed.sync();
-            if looked.is_err() || !completed.is_empty() {
-                return looked;
-            }
-            match self.0.spin.look(sleep, || submissions.taskrun()) {
-                Some(left) => sleep = left,
-                None => return look(0),
-            }
-        }
-        let timeout = Timespec::from(sleep);
-        submitter.submit_with_args(1, &SubmitArgs::new().timespec(&timeout))
-    }
-
-    /// Has the kernel tell when the doorbell is rung. It is never read: each ring counts by itself.
-    fn watch_bell(&self, ring: &mut IoUring) {
-        if self.0.bell_watched.get() {
-            return;
-        }
-        let bell = Fd(self.0.parker.doorbell().as_raw_fd());
-        let entry = opcode::PollAdd::new(bell, libc::POLLIN as u32)
-            .multi(true)
-            .build();
-        // SAFETY: no memory is passed; the doorbell is open as long as the ring.
-        let pushed = unsafe { ring.submission().push(&entry.user_data(BELL)) };
-        self.0.bell_watched.set(pushed.is_ok());
     }
 
     /// Whether a file operation ended since the last call.
@@ -318,7 +267,10 @@ impl Ring {
 
     /// Gives a receive buffer back after its bytes were used.
     pub fn recycle(&self, buffer: u16) {
-        self.0.buffers.borrow_mut().recycle(buffer);
+        match &mut *self.0.driver.borrow_mut() {
+            Driver::Uring(_) => self.0.buffers.borrow_mut().recycle(buffer),
+            Driver::Epoll(epoll) => epoll.recycle(buffer),
+        }
     }
 
     /// Lets the kernel see what was recycled. Once a turn.
@@ -345,28 +297,21 @@ impl Ring {
 
     /// Accepts connections on `listener` until it fails or is cancelled (`more` false).
     pub fn accept(&self, listener: RawFd, token: Token) {
-        let entry = opcode::AcceptMulti::new(Fd(listener))
-            .flags(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)
-            .build();
-        self.push(entry.user_data(ACCEPT | token));
+        self.push(listener, Action::AcceptMulti, ACCEPT | token);
     }
 
     /// Receives from `socket` until it ends or fails, or buffers run out (`more` false).
     pub fn receive(&self, socket: RawFd, token: Token) {
-        let entry = opcode::RecvMulti::new(Fd(socket), GROUP).build();
-        self.push(entry.user_data(RECEIVE | token));
+        self.push(socket, Action::ReceiveMulti, RECEIVE | token);
     }
 
-    /// Sends `bytes`. A short send is repeated by the kernel as far as it can be.
+    /// Sends `bytes`, or a first part of them.
     ///
     /// # Safety
     /// `bytes` must stay in place and unchanged until the send's completion was seen.
     pub unsafe fn send(&self, socket: RawFd, bytes: &[u8], token: Token) {
         let length = bytes.len().min(i32::MAX as usize) as u32;
-        let entry = opcode::Send::new(Fd(socket), bytes.as_ptr(), length)
-            .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-            .build();
-        self.push(entry.user_data(SEND | token));
+        self.push(socket, Action::Send(bytes.as_ptr(), length), SEND | token);
     }
 
     /// As [`Ring::send`], for the first 1024 of these slices.
@@ -391,60 +336,54 @@ impl Ring {
         );
         gather.header.msg_iov = gather.slices.as_mut_ptr();
         gather.header.msg_iovlen = gather.slices.len() as _;
-        let entry = opcode::SendMsg::new(Fd(socket), &raw const gather.header)
-            .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
-            .build();
-        self.push(entry.user_data(SEND | token));
+        let action = Action::SendMessage(&raw const gather.header);
+        self.push(socket, action, SEND | token);
     }
 
     /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that it
     /// was given; if the ring holds further ones, nothing happens.
     pub fn release_buffers(&self) {
-        let mut ring = self.0.ring.borrow_mut();
-        let is_drained = ring.completion().is_empty();
-        if is_drained && !ring.submission().cq_overflow() {
+        let is_drained = match &mut *self.0.driver.borrow_mut() {
+            Driver::Uring(uring) => uring.is_drained(),
+            Driver::Epoll(_) => true,
+        };
+        if is_drained {
             self.0.buffers.borrow_mut().release();
         }
     }
 
     /// Ends the accept with `token`; it completes once more, with an error.
-    pub fn cancel_accept(&self, token: Token) {
-        let entry = opcode::AsyncCancel::new(ACCEPT | token).build();
-        self.push(entry.user_data(IGNORE));
+    pub fn cancel_accept(&self, listener: RawFd, token: Token) {
+        self.push(listener, Action::Cancel(ACCEPT | token), IGNORE);
     }
 
     /// Ends the receive with `token`; it completes once more, with `ECANCELED`.
-    pub fn cancel_receive(&self, token: Token) {
-        let entry = opcode::AsyncCancel::new(RECEIVE | token).build();
-        self.push(entry.user_data(IGNORE));
+    pub fn cancel_receive(&self, socket: RawFd, token: Token) {
+        self.push(socket, Action::Cancel(RECEIVE | token), IGNORE);
     }
 
-    fn push(&self, entry: squeue::Entry) {
-        let mut ring = self.0.ring.borrow_mut();
-        // SAFETY: the callers of the safe wrappers pass no pointers; `send` and `file` state who
-        // keeps their memory.
-        while unsafe { ring.submission().push(&entry) }.is_err() {
-            // The queue is full: hand it over. What the kernel cannot take now stays queued.
-            if ring.submit().is_err() {
-                ring.completion().sync();
-            }
+    #[inline(always)]
+    fn push(&self, fd: RawFd, action: Action, tag: u64) {
+        match &mut *self.0.driver.borrow_mut() {
+            Driver::Uring(uring) => uring.push(Op { fd, action }, tag),
+            Driver::Epoll(epoll) => epoll.push(Op { fd, action }, tag),
         }
     }
 
     /// Runs a file operation, whose end the main task is told ([`Ring::take_file_ended`]). `keep`
-    /// holds whatever memory `entry` points to.
+    /// holds whatever memory `op` points to.
     ///
     /// # Errors
     /// As the operation's own.
     ///
     /// # Safety
-    /// Every pointer in `entry` must stay valid as long as `keep` lives, and its descriptor open.
-    pub unsafe fn file<K: 'static>(
+    /// Every pointer in `op` must stay valid as long as `keep` lives, and its descriptor open.
+    pub(super) unsafe fn file<K: 'static>(
         &self,
-        entry: squeue::Entry,
+        op: Op,
         keep: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.begin(entry, keep, FILE)
+        self.begin(op, keep, FILE)
     }
 
     /// Runs any other operation that is awaited where it was begun. The main task submits it and
@@ -455,22 +394,22 @@ impl Ring {
     ///
     /// # Safety
     /// As of [`Ring::file`]. `keep` outlives a dropped future until the operation has ended.
-    pub unsafe fn awaited<K: 'static>(
+    pub(super) unsafe fn awaited<K: 'static>(
         &self,
-        entry: squeue::Entry,
+        op: Op,
         keep: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.begin(entry, keep, AWAITED)
+        self.begin(op, keep, AWAITED)
     }
 
     fn begin<K: 'static>(
         &self,
-        entry: squeue::Entry,
+        op: Op,
         keep: K,
         kind: u64,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
         let mut operations = self.0.operations.borrow_mut();
-        let place = operations.begin(Box::new(keep), entry, kind);
+        let place = operations.begin(Box::new(keep), op, kind);
         drop(operations);
         let mut handle = OperationHandle {
             ring: self.clone(),
@@ -510,22 +449,25 @@ impl Ring {
         }
     }
 
-    fn push_waiting(&self, ring: &mut IoUring) {
+    fn push_waiting(&self, driver: &mut Driver) {
         let mut operations = self.0.operations.borrow_mut();
-        while let Some(entry) = operations.waiting.front() {
-            // SAFETY: `Ring::begin` keeps the memory in the operation's place.
-            if unsafe { ring.submission().push(entry) }.is_err() {
-                break;
+        while let Some(&(op, tag)) = operations.waiting.front() {
+            match driver {
+                Driver::Uring(uring) => {
+                    if !uring.try_push(op, tag) {
+                        break;
+                    }
+                }
+                Driver::Epoll(epoll) => epoll.push(op, tag),
             }
             operations.waiting.pop_front();
         }
     }
 
-    fn complete_operation(&self, entry: &cqueue::Entry) {
+    fn complete_operation(&self, event: Event) {
         let mut operations = self.0.operations.borrow_mut();
-        operations.file_ended |= entry.user_data() & KIND == FILE;
-        let place = (entry.user_data() & !KIND) as u32;
-        let ended = operations.complete(place, entry.result());
+        operations.file_ended |= event.tag & KIND == FILE;
+        let ended = operations.complete((event.tag & !KIND) as u32, event.result);
         drop(operations);
         match ended {
             Some(Ended::Wake(waker)) => waker.wake(),
@@ -563,13 +505,6 @@ impl Drop for OperationHandle {
     }
 }
 
-fn is_passing(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EBUSY | libc::EINTR | libc::EAGAIN | libc::ETIME)
-    )
-}
-
 fn outcome(result: i32) -> io::Result<usize> {
     if result < 0 {
         Err(io::Error::from_raw_os_error(-result))
@@ -578,25 +513,22 @@ fn outcome(result: i32) -> io::Result<usize> {
     }
 }
 
-fn decode(entry: &cqueue::Entry) -> Option<Completion> {
-    let token = entry.user_data() & !KIND;
-    let more = cqueue::more(entry.flags());
-    let result = outcome(entry.result());
-    match entry.user_data() & KIND {
+#[inline]
+fn decode(event: Event) -> Option<Completion> {
+    let (token, result) = (event.tag & !KIND, outcome(event.result));
+    let Event { more, buffer, .. } = event;
+    match event.tag & KIND {
         ACCEPT => Some(Completion::Accepted {
             token,
             result: result.map(|fd| fd as RawFd),
             more,
         }),
-        RECEIVE => {
-            let buffer = cqueue::buffer_select(entry.flags());
-            Some(Completion::Received {
-                token,
-                result,
-                buffer,
-                more,
-            })
-        }
+        RECEIVE => Some(Completion::Received {
+            token,
+            result,
+            buffer,
+            more,
+        }),
         SEND => Some(Completion::Sent { token, result }),
         _ => None,
     }

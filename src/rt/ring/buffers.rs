@@ -1,4 +1,5 @@
-//! Buffers that the kernel picks from when data arrives (io_uring provided-buffer ring).
+//! Receive buffers. With io_uring the kernel picks from them (a provided-buffer ring); the epoll backend
+//! uses only their memory.
 
 use std::io;
 use std::ptr;
@@ -43,6 +44,11 @@ impl Buffers {
     /// Address of the ring, for registering.
     pub fn address(&self) -> u64 {
         self.ring as u64
+    }
+
+    /// The first byte of buffer 0. The others follow it.
+    pub fn start(&self) -> *mut u8 {
+        self.data
     }
 
     /// Hands every buffer to the kernel. Call once, after registering.

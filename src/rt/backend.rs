@@ -1,0 +1,187 @@
+//! The I/O backends, and the choice between them.
+
+use std::fmt;
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::executor::Executor;
+use super::park::{Doorbell, Parker};
+use super::ring::Ring;
+use super::rlimits;
+
+/// How long io_uring is retried without lockable memory: the kernel releases what a process that
+/// just ended had locked only after a while.
+const MEMLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The lowest limit of locked memory with which glommio starts.
+const MEMLOCK_BYTES_MIN: usize = 512 * 1024;
+
+/// How a core does its I/O.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Backend {
+    #[default]
+    Uring,
+    Epoll,
+}
+
+impl Backend {
+    /// Its value of the setting `io-backend`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Backend::Uring => "uring",
+            Backend::Epoll => "epoll",
+        }
+    }
+
+    /// The kernel's name for it.
+    pub fn api(self) -> &'static str {
+        match self {
+            Backend::Uring => "io_uring",
+            Backend::Epoll => "epoll",
+        }
+    }
+}
+
+/// A backend that the kernel refused. Its text has the cause and the remedy.
+#[derive(Debug)]
+pub struct Unavailable(pub(super) Backend, pub(super) io::Error);
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Unavailable(backend, error) = self;
+        let advice = match (backend, error.raw_os_error()) {
+            (_, Some(libc::EMFILE | libc::ENFILE)) => "too few file descriptors: raise ulimit -n",
+            (_, Some(libc::EAGAIN)) => {
+                "cannot start a thread: raise ulimit -u, or give fewer --cores"
+            }
+            (Backend::Epoll, _) => "epoll setup failed",
+            (_, Some(libc::ENOMEM)) => {
+                "the locked memory limit (RLIMIT_MEMLOCK) is too low for io_uring: raise it (ulimit -l 65536, \
+                 LimitMEMLOCK=64M in a systemd unit, --ulimit memlock=67108864 for a container) or give fewer --cores"
+            }
+            (_, Some(libc::EPERM | libc::EACCES)) => {
+                "io_uring is denied: to allow it, set sysctl kernel.io_uring_disabled=0, or add the io_uring \
+                 system calls to the seccomp profile"
+            }
+            (_, Some(libc::ENOSYS)) => {
+                "io_uring is missing: it needs Linux 6.1 or later, and a seccomp profile that allows it"
+            }
+            (_, Some(libc::EINVAL)) => {
+                "this kernel's io_uring is too old: it needs Linux 6.1 or later"
+            }
+            _ => "io_uring setup failed",
+        };
+        write!(f, "{advice} ({error})")
+    }
+}
+
+/// The executor and the ring of one thread. Not `Send`.
+pub struct Runtime {
+    executor: Executor,
+    ring: Ring,
+}
+
+impl Runtime {
+    /// # Errors
+    /// When the kernel refuses the backend.
+    pub fn new(backend: Backend, doorbell: Doorbell) -> Result<Runtime, Unavailable> {
+        let unavailable = |error| Unavailable(backend, error);
+        if backend == Backend::Uring {
+            check_uring().map_err(unavailable)?;
+        }
+        // The ring first: glommio panics on some kernels that are too old for it.
+        let ring = with_memory(|| Ring::new(backend, Parker::new(doorbell.clone())));
+        let ring = ring.map_err(unavailable)?;
+        let executor = with_memory(|| Executor::new(backend)).map_err(unavailable)?;
+        Ok(Runtime { executor, ring })
+    }
+
+    /// Runs `main`, and the tasks that it spawns, until it ends.
+    pub fn run<T>(self, main: impl AsyncFnOnce(Ring) -> T) -> T {
+        let Runtime { executor, ring } = self;
+        executor.run(async {
+            Ring::set_current(Some(ring.clone()));
+            let output = main(ring).await;
+            Ring::set_current(None);
+            output
+        })
+    }
+}
+
+/// Calls `start` with the `wanted` backend. Without one it tries io_uring, then epoll, and logs why.
+///
+/// # Errors
+/// When the last backend that was tried is unavailable.
+pub fn choose<T>(
+    wanted: Option<Backend>,
+    mut start: impl FnMut(Backend) -> Result<T, Unavailable>,
+) -> Result<T, String> {
+    let started = match (wanted, start(wanted.unwrap_or_default())) {
+        (None, Err(why)) => start(Backend::Epoll).inspect(|_| {
+            tracing::warn!("falling back to epoll: {why}");
+        }),
+        (Some(Backend::Uring), Err(why)) => return Err(format!("{why}; or set io-backend auto")),
+        (_, started) => started,
+    };
+    started.map_err(|why| why.to_string())
+}
+
+/// Retries for a while where there is no memory to lock.
+fn with_memory<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let begun = Instant::now();
+    loop {
+        match make() {
+            Err(error)
+                if error.raw_os_error() == Some(libc::ENOMEM)
+                    && begun.elapsed() < MEMLOCK_TIMEOUT =>
+            {
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            made => return made,
+        }
+    }
+}
+
+/// Finds the refusals that trying io_uring would wait for, or not survive.
+fn check_uring() -> io::Result<()> {
+    if is_uring_fatal() {
+        return Err(io::Error::from_raw_os_error(libc::EPERM));
+    }
+    if rlimits::locked_bytes_max() < MEMLOCK_BYTES_MIN {
+        return Err(io::Error::from_raw_os_error(libc::ENOMEM));
+    }
+    Ok(())
+}
+
+/// Whether a seccomp filter kills whoever calls io_uring, as systemd's `SystemCallFilter` does by
+/// default. A child process tries it, once, and only under a filter.
+fn is_uring_fatal() -> bool {
+    static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments
+    // that have no effect. The parent passes a pointer to a local.
+    let probe = || unsafe {
+        // No signal at its exit: an application's handling of SIGCHLD cannot take its status.
+        let child = libc::syscall(libc::SYS_clone, 0usize, 0usize, 0usize, 0usize, 0usize);
+        if child == 0 {
+            libc::prctl(libc::PR_SET_DUMPABLE, 0usize);
+            libc::signal(libc::SIGSYS, libc::SIG_DFL);
+            for call in [
+                libc::SYS_io_uring_setup,
+                libc::SYS_io_uring_register,
+                libc::SYS_io_uring_enter,
+            ] {
+                libc::syscall(call, -1isize, 0usize, 0usize, 0usize, 0usize, 0usize);
+            }
+            libc::_exit(0);
+        }
+        let mut status = 0;
+        while child > 0
+            && libc::waitpid(child as libc::pid_t, &mut status, libc::__WALL) < 0
+            && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
+        {}
+        libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGSYS
+    };
+    // SAFETY: it takes no memory.
+    let is_filtered = unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0;
+    is_filtered && *IS_FATAL.get_or_init(probe)
+}

@@ -1,0 +1,172 @@
+//! The memory limit and the CPU quota of this process' control group, in version 1 or 2.
+//!
+//! A limit of any ancestor applies too, so the lowest on the way to the hierarchy's root counts.
+
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+/// The memory limit in bytes, if there is one.
+pub fn memory_bytes() -> Option<u64> {
+    Membership::own().memory_bytes()
+}
+
+/// The CPU quota in CPUs, if there is one.
+pub fn cpu_quota() -> Option<f64> {
+    Membership::own().cpu_quota()
+}
+
+/// The texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
+struct Membership {
+    cgroups: String,
+    mounts: String,
+}
+
+impl Membership {
+    fn own() -> Membership {
+        Membership {
+            cgroups: read(Path::new("/proc/self/cgroup")),
+            mounts: read(Path::new("/proc/self/mountinfo")),
+        }
+    }
+
+    fn memory_bytes(&self) -> Option<u64> {
+        let groups = self.groups("memory");
+        let files = groups
+            .iter()
+            .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
+        files.filter_map(|file| number(&read(&file))).min()
+    }
+
+    fn cpu_quota(&self) -> Option<f64> {
+        let quota = |group: &PathBuf| {
+            let [both, quota, period] = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"]
+                .map(|name| read(&group.join(name)));
+            // "max" and -1 mean no quota.
+            let (quota, period) = both.split_once(' ').unwrap_or((&quota, &period));
+            Some(number(quota)? as f64 / number(period)?.max(1) as f64)
+        };
+        self.groups("cpu").iter().filter_map(quota).reduce(f64::min)
+    }
+
+    /// The directories of the process' group and of its visible ancestors, in each hierarchy that
+    /// can have `controller`.
+    fn groups(&self, controller: &str) -> Vec<PathBuf> {
+        let has = |list: &str| list.split(',').any(|name| name == controller);
+        let mut groups = Vec::new();
+        for mount in self.mounts.lines().filter_map(Mount::parse) {
+            let own = self.cgroups.lines().find_map(|line| {
+                let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+                let is_it = match mount.kind {
+                    "cgroup2" => controllers.is_empty(),
+                    "cgroup" => has(controllers) && has(mount.options),
+                    _ => false,
+                };
+                is_it.then_some(Path::new(path))
+            });
+            // A container mounts only its own part of the hierarchy. `..` leaves the namespace.
+            let below = own.and_then(|own| own.strip_prefix(&mount.root).ok());
+            let is_visible = |below: &&Path| !below.components().any(|c| c == Component::ParentDir);
+            if let Some(below) = below.filter(is_visible) {
+                groups.extend(below.ancestors().map(|group| mount.point.join(group)));
+            }
+        }
+        groups
+    }
+}
+
+/// A line of proc_pid_mountinfo(5).
+struct Mount<'l> {
+    root: PathBuf,
+    point: PathBuf,
+    kind: &'l str,
+    options: &'l str,
+}
+
+impl Mount<'_> {
+    fn parse(line: &str) -> Option<Mount<'_>> {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let (mut paths, mut fields) = (mount.split(' ').skip(3), file_system.split(' '));
+        Some(Mount {
+            root: unescape(paths.next()?),
+            point: unescape(paths.next()?),
+            kind: fields.next()?,
+            options: fields.nth(1)?,
+        })
+    }
+}
+
+fn unescape(path: &str) -> PathBuf {
+    let path = path.replace("\\040", " ").replace("\\011", "\t");
+    path.replace("\\012", "\n").replace("\\134", "\\").into()
+}
+
+/// Empty if it is missing.
+fn read(file: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The limits, with `files` in a directory that `@` stands for in `mounts`.
+    fn limits(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<f64>) {
+        let root = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
+        for (name, text) in files {
+            let file = root.path().join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, format!("{text}\n")).unwrap();
+        }
+        let escaped = root.path().to_str().unwrap().replace(' ', "\\040");
+        let membership = Membership {
+            cgroups: cgroups.into(),
+            mounts: mounts.replace('@', &escaped),
+        };
+        (membership.memory_bytes(), membership.cpu_quota())
+    }
+
+    const UNIFIED: &str = "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                           30 22 0:26 / @ rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
+
+    #[test]
+    fn a_service_has_the_lowest_limit_of_itself_and_its_slices() {
+        let files = [
+            ("db.slice/memory.max", "1000"),
+            ("db.slice/cpu.max", "400000 100000"),
+            ("db.slice/a:b.service/memory.max", "max"),
+            ("db.slice/a:b.service/cpu.max", "75000 50000"),
+            ("other.slice/memory.max", "5"),
+        ];
+        let own = "0::/db.slice/a:b.service\n";
+        assert_eq!(limits(own, UNIFIED, &files), (Some(1000), Some(1.5)));
+        assert_eq!(limits("0::/\n", UNIFIED, &files), (None, None));
+    }
+
+    #[test]
+    fn a_cgroup_namespace_has_its_limits_at_the_root() {
+        let files = [("memory.max", "2000"), ("cpu.max", "max 100000")];
+        assert_eq!(limits("0::/\n", UNIFIED, &files), (Some(2000), None));
+        assert_eq!(limits("0::/../other\n", UNIFIED, &files), (None, None));
+        assert_eq!(limits("", "", &files), (None, None));
+    }
+
+    #[test]
+    fn version_1_in_a_container_that_mounts_its_own_group() {
+        let own = "5:cpuset:/\n4:cpu,cpuacct:/pods/x\n3:memory:/pods/x/sub\n0::/\n";
+        let mounts = "31 30 0:27 /pods/x @/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      32 30 0:28 /pods/x @/memory rw - cgroup cgroup rw,memory\n";
+        let mut files = [
+            ("cpu/cpu.cfs_quota_us", "250000"),
+            ("cpu/cpu.cfs_period_us", "100000"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712"),
+            ("memory/sub/memory.limit_in_bytes", "3000"),
+        ];
+        assert_eq!(limits(own, mounts, &files), (Some(3000), Some(2.5)));
+        files[0].1 = "-1";
+        assert_eq!(limits(own, mounts, &files), (Some(3000), None));
+    }
+}

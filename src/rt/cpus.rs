@@ -1,0 +1,87 @@
+//! The CPUs that the process may use, and pinning threads to them.
+
+use std::io;
+
+/// Words of a CPU mask. libc's own holds 1024 CPUs, and a kernel with more refuses it.
+const MASK_WORDS: usize = 8192 / WORD_BITS;
+const WORD_BITS: usize = libc::c_ulong::BITS as usize;
+
+type Mask = [libc::c_ulong; MASK_WORDS];
+
+/// The CPUs of the main thread's affinity mask. Never empty.
+pub fn allowed() -> Vec<usize> {
+    let Some(mask) = process_mask() else {
+        return vec![0];
+    };
+    let is_set = |cpu: &usize| mask[cpu / WORD_BITS] >> (cpu % WORD_BITS) & 1 == 1;
+    (0..MASK_WORDS * WORD_BITS).filter(is_set).collect()
+}
+
+/// Pins the calling thread.
+///
+/// # Errors
+/// As sched_setaffinity(2).
+pub fn pin(cpu: usize) -> io::Result<()> {
+    let mut mask: Mask = [0; _];
+    let word = mask.get_mut(cpu / WORD_BITS);
+    *word.ok_or(io::ErrorKind::InvalidInput)? = 1 << (cpu % WORD_BITS);
+    set_mask(&mask)
+}
+
+/// Frees the calling thread from the pinning that it inherited from a core.
+pub(super) fn unpin() {
+    // SAFETY: the call fills a local of the size given.
+    let own = |mask: &mut Mask| unsafe {
+        libc::sched_getaffinity(0, size_of::<Mask>(), mask.as_mut_ptr().cast())
+    };
+    let mut inherited: Mask = [0; _];
+    // A seccomp filter may forbid the call, so it is made only where pinning has succeeded.
+    if let Some(mask) = process_mask()
+        && own(&mut inherited) == 0
+        && inherited != mask
+    {
+        let _ = set_mask(&mask);
+    }
+}
+
+fn process_mask() -> Option<Mask> {
+    let mut mask: Mask = [0; _];
+    let main_thread = std::process::id() as libc::pid_t;
+    // SAFETY: the call fills a local of the size given.
+    let got = unsafe {
+        libc::sched_getaffinity(main_thread, size_of::<Mask>(), mask.as_mut_ptr().cast())
+    };
+    (got == 0).then_some(mask)
+}
+
+fn set_mask(mask: &Mask) -> io::Result<()> {
+    // SAFETY: the call reads a mask of the size given.
+    match unsafe { libc::sched_setaffinity(0, size_of::<Mask>(), mask.as_ptr().cast()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_is_pinned_and_its_child_can_leave() {
+        let count = || {
+            // SAFETY: zeros are an empty set, which the call fills.
+            unsafe {
+                let mut set: libc::cpu_set_t = std::mem::zeroed();
+                libc::sched_getaffinity(0, size_of_val(&set), &mut set);
+                libc::CPU_COUNT(&set) as usize
+            }
+        };
+        let pinned = std::thread::spawn(move || {
+            assert!(pin(usize::MAX).is_err());
+            pin(allowed()[0]).unwrap();
+            let child = std::thread::spawn(move || (count(), unpin(), count()));
+            child.join().unwrap()
+        });
+        assert_eq!(pinned.join().unwrap(), (1, (), allowed().len()));
+    }
+}

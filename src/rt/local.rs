@@ -1,0 +1,205 @@
+//! The task executor of the epoll backend. glommio cannot start without io_uring.
+//!
+//! It schedules as glommio does: a new task runs at once, and woken tasks run in order.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::thread::{self, Thread};
+
+use async_task::{Runnable, Task};
+
+use super::timer;
+use crate::sync::Mutex;
+
+/// How other threads reach an executor.
+struct Remote {
+    thread: Thread,
+    /// `None` once the executor has ended.
+    woken: Mutex<Option<Vec<Runnable>>>,
+    any_woken: AtomicBool,
+}
+
+struct Local {
+    remote: Arc<Remote>,
+    ready: VecDeque<Runnable>,
+}
+
+thread_local! {
+    static LOCAL: RefCell<Option<Local>> = const { RefCell::new(None) };
+}
+
+/// Whether this executor runs on the calling thread.
+#[inline]
+pub(super) fn is_here() -> bool {
+    LOCAL.with_borrow(Option::is_some)
+}
+
+/// Runs `future`, and the tasks that it spawns, until it ends.
+pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
+    let remote = Arc::new(Remote {
+        thread: thread::current(),
+        woken: Mutex::new(Some(Vec::new())),
+        any_woken: AtomicBool::new(false),
+    });
+    assert!(!is_here(), "one executor for each thread");
+    LOCAL.set(Some(Local {
+        remote: remote.clone(),
+        ready: VecDeque::new(),
+    }));
+    let _running = Running(remote.clone());
+    let mut future = pin!(future);
+    // The root future borrows, so it is no task. An endless task stands in for it in the queue.
+    let turn = std::rc::Rc::new(RefCell::new(None::<Waker>));
+    let its_turn = turn.clone();
+    let _stand_in = spawn(std::future::poll_fn(move |context| {
+        its_turn.replace(Some(context.waker().clone()));
+        Poll::<()>::Pending
+    }));
+    loop {
+        if let Some(waker) = turn.take()
+            && let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
+        {
+            return output;
+        }
+        match next(&remote) {
+            Some(runnable) => drop(runnable.run()),
+            None => idle(),
+        }
+    }
+}
+
+/// Starts a task and runs it until it first waits. Dropping the handle cancels it.
+///
+/// # Panics
+/// Outside of [`run`].
+pub(super) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    let remote = LOCAL.with_borrow(|local| Some(local.as_ref()?.remote.clone()));
+    let remote = remote.expect("an executor runs");
+    let (runnable, task) =
+        async_task::spawn_local(future, move |runnable| schedule(&remote, runnable));
+    runnable.run();
+    task
+}
+
+fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
+    let mut runnable = Some(runnable);
+    // A thread that is ending has no such cell any more.
+    let _ = LOCAL.try_with(|local| match &mut *local.borrow_mut() {
+        Some(local) if Arc::ptr_eq(&local.remote, remote) => local.ready.extend(runnable.take()),
+        _ => {}
+    });
+    let Some(runnable) = runnable else { return };
+    if let Some(woken) = &mut *remote.woken.lock() {
+        woken.push(runnable);
+        remote.any_woken.store(true, Ordering::Release);
+        return remote.thread.unpark();
+    }
+    // The executor has ended. A task is not `Send`, so only its own thread may drop it.
+    if thread::current().id() != remote.thread.id() {
+        std::mem::forget(runnable);
+    }
+}
+
+fn next(remote: &Remote) -> Option<Runnable> {
+    LOCAL.with_borrow_mut(|local| {
+        let ready = &mut local.as_mut()?.ready;
+        if remote.any_woken.load(Ordering::Acquire) {
+            let mut woken = remote.woken.lock();
+            remote.any_woken.store(false, Ordering::Relaxed);
+            ready.extend(woken.iter_mut().flat_map(std::mem::take));
+        }
+        ready.pop_front()
+    })
+}
+
+/// No task is ready. Only without a ring: a core's main task sleeps in that, and is always ready.
+fn idle() {
+    match timer::until_next() {
+        Some(due) => thread::park_timeout(due),
+        None => thread::park(),
+    }
+    timer::fire();
+}
+
+/// Ends the executor, also after a panic, and drops the tasks that are ready.
+struct Running(Arc<Remote>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Dropping one task may wake others.
+        while let Some(runnable) = next(&self.0) {
+            drop(runnable);
+        }
+        let late = self.0.woken.lock().take();
+        drop((LOCAL.take(), late));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use futures::channel::oneshot;
+
+    use super::*;
+    use crate::rt::executor::Executor;
+    use crate::rt::{self, Backend};
+
+    #[test]
+    fn both_executors_run_tasks_in_the_same_order() {
+        let order = |backend| {
+            let order = Rc::new(RefCell::new(String::new()));
+            Executor::new(backend).unwrap().run(async {
+                for name in ['a', 'b'] {
+                    let order = order.clone();
+                    rt::spawn(async move {
+                        for _ in 0..2 {
+                            order.borrow_mut().push(name);
+                            rt::yield_now().await;
+                        }
+                    });
+                }
+                for _ in 0..3 {
+                    order.borrow_mut().push('m');
+                    rt::yield_now().await;
+                }
+            });
+            order.take()
+        };
+        assert_eq!(order(Backend::Uring), "abmabmm");
+        assert_eq!(order(Backend::Epoll), "abmabmm");
+    }
+
+    #[test]
+    fn timers_and_other_threads_wake_an_executor_without_a_ring() {
+        let (sender, receiver) = oneshot::channel();
+        let sum = run(async {
+            let task = spawn(receiver);
+            rt::sleep(Duration::from_millis(2)).await;
+            thread::spawn(move || sender.send(1));
+            task.await.unwrap() + rt::file::blocking(|| 2).await
+        });
+        assert_eq!(sum, 3);
+    }
+
+    #[test]
+    fn a_task_that_outlives_the_executor_is_dropped_on_its_own_thread_only() {
+        let held = Rc::new(());
+        let wait = |receiver: oneshot::Receiver<()>| {
+            let held = held.clone();
+            rt::spawn(async move { drop((receiver.await, held)) });
+        };
+        let ((near, first), (far, second)) = (oneshot::channel(), oneshot::channel());
+        run(async { [first, second].map(wait) });
+        assert_eq!(Rc::strong_count(&held), 3);
+        drop(near);
+        assert_eq!(Rc::strong_count(&held), 2);
+        thread::spawn(move || drop(far)).join().unwrap();
+        assert_eq!(Rc::strong_count(&held), 2);
+    }
+}

@@ -1,0 +1,414 @@
+//! The epoll backend: the operations of a ring, from readiness and non-blocking system calls.
+//!
+//! Nothing runs before [`Epoll::enter`], so replies leave at the same point of a turn as with io_uring.
+//! A send is tried at once; a receive waits for readiness. Files go to [`FileThreads`].
+//!
+//! Invariants
+//! - A descriptor has at most one operation in each direction.
+//! - A descriptor without an operation can raise no event: it is deregistered or disarmed before its
+//!   owner sees the last event and may close it.
+
+use std::cell::Cell;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::ptr::{null, null_mut};
+use std::time::Duration;
+
+use super::buffers::{BUFFER_BYTES, BUFFERS, Buffers};
+use super::file_threads::FileThreads;
+use super::op::{Action, Event, Op, result_of};
+use super::spin::Spin;
+use crate::rt::park::Doorbell;
+
+/// Descriptors that one turn serves: each can have a receive buffer.
+const READY_MAX: usize = BUFFERS as usize / 2;
+
+/// Buffers that one socket fills in a turn, at most.
+const RECEIVES_MAX: usize = 32;
+
+/// Connections that one listener accepts in a turn, at most.
+const ACCEPTS_MAX: usize = 64;
+
+/// epoll_wait(2) counts whole milliseconds. Shorter sleeps use ppoll(2).
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+const READABLE: u32 = libc::EPOLLIN as u32;
+const WRITABLE: u32 = libc::EPOLLOUT as u32;
+const ONE_SHOT: u32 = libc::EPOLLONESHOT as u32;
+const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
+
+const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
+
+/// What waits for one descriptor.
+#[derive(Default, Clone, Copy)]
+struct Slot {
+    reader: Option<(Action, u64)>,
+    writer: Option<(Action, u64)>,
+    /// The events that the kernel watches for.
+    armed: u32,
+}
+
+impl Slot {
+    fn wanted(&self) -> u32 {
+        let writable = self.writer.map_or(0, |_| WRITABLE);
+        match self.reader {
+            Some((Action::AcceptMulti | Action::ReceiveMulti, _)) => READABLE | writable,
+            Some(_) => READABLE | writable | ONE_SHOT,
+            None if writable != 0 => writable | ONE_SHOT,
+            None => 0,
+        }
+    }
+}
+
+pub(super) struct Epoll {
+    epoll: OwnedFd,
+    bell: RawFd,
+    queued: Vec<(Op, u64)>,
+    /// By descriptor.
+    slots: Vec<Slot>,
+    ready: Box<[libc::epoll_event; READY_MAX]>,
+    /// Sockets that filled their last buffer.
+    unread: Vec<RawFd>,
+    events: Vec<Event>,
+    /// The memory of the receive buffers.
+    buffers: *mut u8,
+    /// A stack, so that few buffers stay hot in the cache.
+    free: Vec<u16>,
+    files: FileThreads,
+}
+
+impl Epoll {
+    /// # Errors
+    /// As epoll_create1(2).
+    ///
+    /// # Safety
+    /// `buffers` must outlive the result.
+    pub unsafe fn new(buffers: &Buffers, doorbell: &Doorbell) -> io::Result<Epoll> {
+        // SAFETY: the call takes no memory, and the new descriptor is owned here alone.
+        let epoll = unsafe {
+            let fd = super::outcome(result_of(libc::epoll_create1(libc::EPOLL_CLOEXEC) as isize))?;
+            OwnedFd::from_raw_fd(fd as RawFd)
+        };
+        let epoll = Epoll {
+            epoll,
+            bell: doorbell.as_raw_fd(),
+            queued: Vec::new(),
+            slots: Vec::new(),
+            ready: Box::new([libc::epoll_event { events: 0, u64: 0 }; _]),
+            unread: Vec::new(),
+            events: Vec::new(),
+            buffers: buffers.start(),
+            free: (0..BUFFERS).rev().collect(),
+            files: FileThreads::new(doorbell.clone()),
+        };
+        // Edge-triggered: the doorbell is never read, and each write is an edge.
+        let edges = READABLE | libc::EPOLLET as u32;
+        super::outcome(epoll.control(libc::EPOLL_CTL_ADD, epoll.bell, edges))?;
+        Ok(epoll)
+    }
+
+    #[inline]
+    pub fn push(&mut self, op: Op, tag: u64) {
+        self.queued.push((op, tag));
+    }
+
+    #[inline]
+    pub fn recycle(&mut self, buffer: u16) {
+        assert!(buffer < BUFFERS);
+        self.free.push(buffer);
+    }
+
+    /// Starts what was queued and passes what completed to `each`, after waiting up to `sleep` for it.
+    pub fn enter(
+        &mut self,
+        sleep: Option<Duration>,
+        spin: &Spin,
+        each: impl FnMut(Event),
+    ) -> io::Result<()> {
+        let mut queued = std::mem::take(&mut self.queued);
+        for (op, tag) in queued.drain(..) {
+            self.start(op, tag);
+        }
+        self.queued = queued;
+        // A file thread rings the doorbell only for a core that has announced its sleep.
+        self.files.reap(&mut self.events);
+        let count = self.wait(sleep.filter(|_| self.events.is_empty()), spin)?;
+        for index in 0..count {
+            let ready = self.ready[index];
+            self.serve(ready.u64 as RawFd, ready.events);
+        }
+        self.receive_more();
+        self.files.reap(&mut self.events);
+        self.events.drain(..).for_each(each);
+        Ok(())
+    }
+
+    fn start(&mut self, op: Op, tag: u64) {
+        let Op { fd, action } = op;
+        match action {
+            Action::Read { .. } | Action::Write { .. } | Action::DataSync => {
+                return self.files.start(op, tag);
+            }
+            Action::Cancel(target) => {
+                let reader = &mut self.slot(fd).reader;
+                if reader.take_if(|(_, tag)| *tag == target).is_some() {
+                    self.events.push(Event::last(target, -libc::ECANCELED));
+                }
+            }
+            Action::AcceptMulti | Action::Accept => {
+                set_nonblocking(fd);
+                self.slot(fd).reader = Some((action, tag));
+            }
+            Action::ReceiveMulti | Action::Receive(..) => {
+                self.slot(fd).reader = Some((action, tag))
+            }
+            Action::Connect(address, length) => {
+                set_nonblocking(fd);
+                // A core that abandons its clients closes their sockets with operations pending.
+                *self.slot(fd) = Slot::default();
+                // SAFETY: whoever submits an `Op` keeps its memory.
+                let result = result_of(unsafe { libc::connect(fd, address, length) } as isize);
+                if !matches!(-result, libc::EINPROGRESS | libc::EINTR) {
+                    return self.events.push(Event::last(tag, result));
+                }
+                self.slot(fd).writer = Some((action, tag));
+            }
+            Action::Send(..) | Action::SendMessage(_) => match attempt(fd, action) {
+                Some(result) => return self.events.push(Event::last(tag, result)),
+                None => self.slot(fd).writer = Some((action, tag)),
+            },
+        }
+        self.arm(fd);
+    }
+
+    /// Fills `ready`, and answers with how many.
+    fn wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
+        let (epoll, ready) = (self.epoll.as_raw_fd(), self.ready.as_mut_ptr());
+        let found = Cell::new(0);
+        let poll = |timeout_ms: i32| {
+            // SAFETY: `ready` has room for that many events.
+            let count = unsafe { libc::epoll_wait(epoll, ready, READY_MAX as i32, timeout_ms) };
+            found.set(result_of(count as isize));
+            count != 0
+        };
+        let left = match sleep {
+            Some(sleep) if spin.pays() => spin.look(sleep, || poll(0)),
+            Some(sleep) => Some(sleep),
+            None => {
+                poll(0);
+                None
+            }
+        };
+        match left {
+            // Rounded down: the next turn sleeps for the remainder.
+            Some(left) if left >= MILLISECOND => {
+                poll(left.as_millis().try_into().unwrap_or(i32::MAX));
+            }
+            Some(left) if is_readable_within(epoll, left) => {
+                poll(0);
+            }
+            _ => {}
+        }
+        match -found.get() {
+            libc::EINTR => Ok(0),
+            _ => super::outcome(found.get()),
+        }
+    }
+
+    /// Runs the operations of a descriptor that is ready.
+    fn serve(&mut self, fd: RawFd, ready: u32) {
+        if fd == self.bell {
+            return self.events.push(Event::last(super::BELL, 0));
+        }
+        let mut slot = *self.slot(fd);
+        if slot.armed & ONE_SHOT != 0 {
+            slot.armed = 0;
+        }
+        if ready & (WRITABLE | BROKEN) != 0 {
+            slot.writer = slot.writer.filter(|op| self.retry(fd, *op));
+        }
+        if ready & (READABLE | BROKEN) != 0 {
+            slot.reader = slot.reader.filter(|op| match *op {
+                (Action::ReceiveMulti, tag) => self.receive(fd, tag),
+                (Action::AcceptMulti, tag) => self.accept(fd, tag),
+                op => self.retry(fd, op),
+            });
+        }
+        *self.slot(fd) = slot;
+        self.arm(fd);
+    }
+
+    /// Answers whether the operation still waits.
+    fn retry(&mut self, fd: RawFd, (action, tag): (Action, u64)) -> bool {
+        let result = attempt(fd, action);
+        if let (Action::Accept, Some(accepted @ 0..)) = (action, result) {
+            *self.slot(accepted) = Slot::default();
+        }
+        self.events
+            .extend(result.map(|result| Event::last(tag, result)));
+        result.is_none()
+    }
+
+    /// Fills one buffer. Answers whether the operation goes on.
+    fn receive(&mut self, fd: RawFd, tag: u64) -> bool {
+        let Some(&buffer) = self.free.last() else {
+            self.events.push(Event::last(tag, -libc::ENOBUFS));
+            return false;
+        };
+        // SAFETY: the buffer lies in the mapping, and nobody reads a free one.
+        let bytes = unsafe { self.buffers.add(usize::from(buffer) * BUFFER_BYTES) };
+        match attempt(fd, Action::Receive(bytes, BUFFER_BYTES as u32)) {
+            None => true,
+            Some(result @ ..=0) => {
+                self.events.push(Event::last(tag, result));
+                false
+            }
+            Some(result) => {
+                self.events.push(Event {
+                    tag,
+                    result,
+                    more: true,
+                    buffer: self.free.pop(),
+                });
+                if result as usize == BUFFER_BYTES {
+                    self.unread.push(fd);
+                }
+                true
+            }
+        }
+    }
+
+    /// Shares the remaining buffers among the sockets that have more, in rounds.
+    fn receive_more(&mut self) {
+        for _ in 1..RECEIVES_MAX {
+            if self.unread.is_empty() {
+                return;
+            }
+            for fd in std::mem::take(&mut self.unread) {
+                if let Some((Action::ReceiveMulti, tag)) = self.slot(fd).reader
+                    && !self.free.is_empty()
+                    && !self.receive(fd, tag)
+                {
+                    self.slot(fd).reader = None;
+                    self.arm(fd);
+                }
+            }
+        }
+        self.unread.clear();
+    }
+
+    /// Answers whether the operation goes on.
+    fn accept(&mut self, fd: RawFd, tag: u64) -> bool {
+        for _ in 0..ACCEPTS_MAX {
+            let Some(result) = attempt(fd, Action::AcceptMulti) else {
+                break;
+            };
+            let more = result >= 0;
+            let event = Event::last(tag, result);
+            self.events.push(Event { more, ..event });
+            if !more {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Has the kernel watch for what the descriptor's operations wait for. They fail if it cannot.
+    fn arm(&mut self, fd: RawFd) {
+        let slot = *self.slot(fd);
+        let wanted = slot.wanted();
+        if wanted == slot.armed {
+            return;
+        }
+        self.slot(fd).armed = wanted;
+        if wanted != 0 {
+            // A disarmed descriptor is still registered, unless it was closed since.
+            let mut result = self.control(libc::EPOLL_CTL_MOD, fd, wanted);
+            if result == -libc::ENOENT {
+                result = self.control(libc::EPOLL_CTL_ADD, fd, wanted);
+            }
+            if result == 0 {
+                return;
+            }
+            let failed = slot.reader.into_iter().chain(slot.writer);
+            self.events
+                .extend(failed.map(|(_, tag)| Event::last(tag, result)));
+            *self.slot(fd) = Slot::default();
+        }
+        self.control(libc::EPOLL_CTL_DEL, fd, 0);
+    }
+
+    fn control(&self, operation: i32, fd: RawFd, events: u32) -> i32 {
+        let u64 = fd as u64;
+        let mut event = libc::epoll_event { events, u64 };
+        // SAFETY: the call only reads `event`.
+        let done = unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), operation, fd, &mut event) };
+        result_of(done as isize)
+    }
+
+    fn slot(&mut self, fd: RawFd) -> &mut Slot {
+        let index = fd as usize;
+        if index >= self.slots.len() {
+            self.slots.resize(index + 1, Slot::default());
+        }
+        &mut self.slots[index]
+    }
+}
+
+/// One non-blocking system call for a socket's operation. `None`: it has to wait.
+#[inline]
+fn attempt(fd: RawFd, action: Action) -> Option<i32> {
+    // SAFETY: whoever submits an `Op` keeps its memory; the other pointers are null or to locals.
+    let returned = unsafe {
+        match action {
+            Action::Receive(bytes, length) => {
+                libc::recv(fd, bytes.cast(), length as usize, libc::MSG_DONTWAIT)
+            }
+            Action::Send(bytes, length) => {
+                libc::send(fd, bytes.cast(), length as usize, SEND_FLAGS)
+            }
+            Action::SendMessage(header) => libc::sendmsg(fd, header, SEND_FLAGS),
+            Action::Accept | Action::AcceptMulti => {
+                let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+                libc::accept4(fd, null_mut(), null_mut(), flags) as isize
+            }
+            Action::Connect(..) => {
+                let (mut error, mut length) = (0, size_of::<i32>() as libc::socklen_t);
+                let value = (&raw mut error).cast();
+                match libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_ERROR, value, &mut length) {
+                    0 => return Some(-error),
+                    failed => failed as isize,
+                }
+            }
+            _ => unreachable!("no single operation on a socket"),
+        }
+    };
+    let result = result_of(returned);
+    (!matches!(-result, libc::EAGAIN | libc::EINTR)).then_some(result)
+}
+
+/// accept(2) and connect(2) have no flag for it. A bad descriptor fails in them, too.
+fn set_nonblocking(fd: RawFd) {
+    // SAFETY: no memory is passed.
+    unsafe {
+        let flags = libc::fcntl(fd, libc::F_GETFL);
+        if flags & libc::O_NONBLOCK == 0 {
+            libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK);
+        }
+    }
+}
+
+/// Waits for less than a second.
+fn is_readable_within(fd: RawFd, timeout: Duration) -> bool {
+    let mut watched = libc::pollfd {
+        fd,
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    let timeout = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: timeout.subsec_nanos().into(),
+    };
+    // SAFETY: both pointers are to locals.
+    unsafe { libc::ppoll(&mut watched, 1, &timeout, null()) != 0 }
+}

@@ -1,0 +1,75 @@
+//! What a ring is asked to do, and what it answers, whichever backend runs it.
+
+use std::os::fd::RawFd;
+
+/// An I/O operation. Whoever submits one keeps its descriptor open and its memory in place until
+/// its last [`Event`].
+#[derive(Clone, Copy)]
+pub(in crate::rt) struct Op {
+    pub fd: RawFd,
+    pub action: Action,
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::rt) enum Action {
+    /// Accepts non-blocking sockets until it fails or is cancelled.
+    AcceptMulti,
+    /// Receives into the ring's buffers until the end of the stream, an error or a cancellation.
+    ReceiveMulti,
+    /// Ends the multishot operation with this tag.
+    Cancel(u64),
+    Accept,
+    Connect(*const libc::sockaddr, libc::socklen_t),
+    Receive(*mut u8, u32),
+    /// May be short.
+    Send(*const u8, u32),
+    /// May be short.
+    SendMessage(*const libc::msghdr),
+    Read {
+        bytes: *mut u8,
+        length: u32,
+        offset: u64,
+    },
+    Write {
+        bytes: *const u8,
+        length: u32,
+        offset: u64,
+        /// Those of pwritev2(2).
+        flags: i32,
+    },
+    DataSync,
+}
+
+/// A result of the operation that was submitted with `tag`.
+#[derive(Clone, Copy)]
+pub(super) struct Event {
+    pub tag: u64,
+    /// A count or a descriptor; a negated errno on failure.
+    pub result: i32,
+    /// The operation goes on.
+    pub more: bool,
+    /// The receive buffer that holds the bytes.
+    pub buffer: Option<u16>,
+}
+
+impl Event {
+    /// The last event of an operation.
+    pub fn last(tag: u64, result: i32) -> Event {
+        Event {
+            tag,
+            result,
+            more: false,
+            buffer: None,
+        }
+    }
+}
+
+/// A system call's return value in the form of [`Event::result`].
+pub(super) fn result_of(returned: isize) -> i32 {
+    match returned {
+        0.. => returned as i32,
+        _ => -std::io::Error::last_os_error()
+            .raw_os_error()
+            .unwrap_or(libc::EIO),
+    }
+}

@@ -1,0 +1,199 @@
+//! What the main task relies on, on both backends.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::{FromRawFd, OwnedFd};
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
+use std::time::Instant;
+
+use super::buffers::{BUFFER_BYTES, BUFFERS};
+use super::*;
+use crate::rt::file::{self, AlignedBuffer};
+use crate::rt::net::on_each_backend;
+
+/// Runs `test` as a main task: nothing else enters the ring.
+fn as_main_task(test: impl AsyncFn(&Ring)) {
+    for backend in [Backend::Uring, Backend::Epoll] {
+        let runtime = crate::rt::Runtime::new(backend, Doorbell::new().unwrap());
+        runtime.unwrap().run(async |ring| test(&ring).await);
+    }
+}
+
+/// The next completions; at least one.
+async fn next(ring: &Ring) -> Vec<Completion> {
+    let (mut completions, begun) = (Vec::new(), Instant::now());
+    while completions.is_empty() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "a completion");
+        let rested = ring.rest(&mut completions, false, SLEEP_MAX, || false);
+        rested.await.unwrap();
+    }
+    completions
+}
+
+/// The errno with which the only operation ends.
+async fn failure(ring: &Ring) -> i32 {
+    let errno = match &next(ring).await[..] {
+        [Completion::Sent { result, .. }]
+        | [
+            Completion::Received {
+                result,
+                more: false,
+                ..
+            },
+        ] => result.as_ref().unwrap_err().raw_os_error(),
+        [Completion::Accepted { result, more, .. }] if !more => {
+            result.as_ref().unwrap_err().raw_os_error()
+        }
+        other => panic!("{other:?}"),
+    };
+    errno.unwrap()
+}
+
+#[test]
+fn a_listener_accepts_until_it_is_cancelled() {
+    as_main_task(async |ring| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let connect = |_| TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let clients: Vec<_> = (0..100).map(connect).collect();
+        ring.accept(listener.as_raw_fd(), 7);
+        let mut accepted = Vec::new();
+        while accepted.len() < clients.len() {
+            for completion in next(ring).await {
+                let Completion::Accepted {
+                    token: 7,
+                    result: Ok(fd),
+                    more: true,
+                } = completion
+                else {
+                    panic!("{completion:?}");
+                };
+                // SAFETY: the descriptor is new.
+                accepted.push(unsafe { OwnedFd::from_raw_fd(fd) });
+            }
+        }
+        ring.cancel_accept(listener.as_raw_fd(), 7);
+        assert_eq!(failure(ring).await, libc::ECANCELED);
+    });
+}
+
+#[test]
+fn a_stream_arrives_whole_although_the_buffers_run_out() {
+    as_main_task(async |ring| {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        let length = usize::from(BUFFERS) * BUFFER_BYTES + 100_000;
+        let sent: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(length / 251);
+        let copy = sent.clone();
+        let writer = std::thread::spawn(move || theirs.write_all(&copy).unwrap());
+        let (mut received, mut held, mut ran_out) = (Vec::new(), Vec::new(), 0);
+        ring.receive(ours.as_raw_fd(), 1);
+        'stream: loop {
+            for completion in next(ring).await {
+                let Completion::Received {
+                    result,
+                    buffer,
+                    more,
+                    ..
+                } = completion
+                else {
+                    panic!("{completion:?}");
+                };
+                match result {
+                    Ok(0) => break 'stream,
+                    Ok(length) => {
+                        ring.with_bytes(buffer.unwrap(), length, |b| received.extend_from_slice(b));
+                        held.extend(buffer);
+                    }
+                    Err(error) => {
+                        assert_eq!(error.raw_os_error(), Some(libc::ENOBUFS));
+                        ran_out += 1;
+                        held.drain(..).for_each(|buffer| ring.recycle(buffer));
+                        ring.publish_buffers();
+                    }
+                }
+                if !more {
+                    ring.receive(ours.as_raw_fd(), 1);
+                }
+            }
+        }
+        writer.join().unwrap();
+        assert!(received == sent && ran_out > 0);
+    });
+}
+
+#[test]
+fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
+    as_main_task(async |ring| {
+        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+        ring.receive(ours.as_raw_fd(), 1);
+        ring.cancel_receive(ours.as_raw_fd(), 1);
+        assert_eq!(failure(ring).await, libc::ECANCELED);
+        theirs.write_all(b"x").unwrap();
+        let mut completions = Vec::new();
+        let short = Duration::from_micros(500);
+        let rested = ring.rest(&mut completions, false, short, || false);
+        assert!(!rested.await.unwrap());
+        assert_eq!(ours.read(&mut [0; 2]).unwrap(), 1);
+    });
+}
+
+#[test]
+fn a_send_to_a_full_socket_waits_until_its_peer_reads_or_leaves() {
+    as_main_task(async |ring| {
+        for peer_reads in [true, false] {
+            let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+            ours.set_nonblocking(true).unwrap();
+            let mut queued = 0;
+            while let Ok(count) = ours.write(&[0; 4096]) {
+                queued += count;
+            }
+            // SAFETY: the bytes are static.
+            unsafe { ring.send(ours.as_raw_fd(), b"last", 3) };
+            let mut completions = Vec::new();
+            let rested = ring.rest(&mut completions, true, Duration::ZERO, || true);
+            assert!(!rested.await.unwrap());
+            if !peer_reads {
+                drop(theirs);
+                assert!(matches!(
+                    failure(ring).await,
+                    libc::EPIPE | libc::ECONNRESET
+                ));
+                continue;
+            }
+            theirs.read_exact(&mut vec![0; queued]).unwrap();
+            let sent = next(ring).await;
+            assert!(matches!(sent[..], [Completion::Sent { result: Ok(4), .. }]));
+        }
+    });
+}
+
+#[test]
+fn files_are_written_and_their_errors_come_back() {
+    on_each_backend(async || {
+        let ring = Ring::current().unwrap();
+        let file = tempfile::tempfile().unwrap();
+        let write = |fd, block: u8, durable| {
+            let mut buffer = AlignedBuffer::new();
+            buffer.extend_from_slice(&[block; file::BLOCK_BYTES]);
+            file::write_direct(fd, buffer, u64::from(block) * 4096, durable)
+        };
+        let writes = (0..10).map(|block| write(file.as_raw_fd(), block, false));
+        for (written, _) in futures::future::join_all(writes).await {
+            assert_eq!(written.unwrap(), file::BLOCK_BYTES);
+        }
+        assert!(!ring.take_file_ended());
+        file::fdatasync(file.as_raw_fd()).await.unwrap();
+        assert!(ring.take_file_ended());
+        let mut last = [0];
+        file.read_exact_at(&mut last, 9 * 4096).unwrap();
+        assert_eq!(last, [9]);
+
+        let full = std::fs::File::options()
+            .write(true)
+            .open("/dev/full")
+            .unwrap();
+        let failed = write(full.as_raw_fd(), 0, false).await.0.unwrap_err();
+        assert_eq!(failed.raw_os_error(), Some(libc::ENOSPC));
+        assert!(file::fdatasync(full.as_raw_fd()).await.is_err());
+    });
+}

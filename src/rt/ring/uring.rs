@@ -1,0 +1,200 @@
+//! The io_uring backend: submitting, reaping and sleeping are one system call.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
+use io_uring::{IoUring, cqueue, opcode, squeue};
+
+use super::buffers::{BUFFERS, Buffers, GROUP};
+use super::op::{Action, Event, Op};
+use super::spin::Spin;
+
+/// Submissions that one turn can queue before it must enter the kernel.
+const SUBMISSIONS: u32 = 1024;
+
+/// Completions that wait to be seen; past that the kernel keeps them aside.
+const COMPLETIONS: u32 = 8192;
+
+/// `IORING_ENTER_GETEVENTS`: run deferred task work and post its completions.
+const GETEVENTS: u32 = 1;
+
+/// The kernel repeats a short send as far as it can.
+const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+
+pub(super) struct Uring {
+    ring: IoUring,
+    bell: RawFd,
+    /// The kernel watches the core's doorbell.
+    bell_watched: bool,
+}
+
+impl Uring {
+    /// # Errors
+    /// When the kernel has no io_uring, forbids it, is older than 6.1, or memory may not be locked.
+    ///
+    /// # Safety
+    /// `buffers` and the doorbell `bell` must outlive the result.
+    pub unsafe fn new(buffers: &mut Buffers, bell: RawFd) -> io::Result<Uring> {
+        let ring = IoUring::builder()
+            .setup_single_issuer()
+            .setup_defer_taskrun()
+            .setup_coop_taskrun()
+            .setup_taskrun_flag()
+            .setup_cqsize(COMPLETIONS)
+            .build(SUBMISSIONS)?;
+        let submitter = ring.submitter();
+        // SAFETY: the address is a page-aligned mapping of `BUFFERS` entries that outlives the ring.
+        unsafe { submitter.register_buf_ring_with_flags(buffers.address(), BUFFERS, GROUP, 0)? };
+        // A seccomp filter may allow the other two system calls and deny this one.
+        // SAFETY: no argument is passed, and nothing is queued.
+        match unsafe { submitter.enter::<()>(0, 0, GETEVENTS, None) } {
+            Err(error) if !is_transient(&error) => return Err(error),
+            _ => buffers.fill(),
+        }
+        Ok(Uring {
+            ring,
+            bell,
+            bell_watched: false,
+        })
+    }
+
+    /// Queues `op`, unless the queue is full.
+    #[inline(always)]
+    pub fn try_push(&mut self, op: Op, tag: u64) -> bool {
+        // SAFETY: whoever submits an `Op` keeps its memory.
+        unsafe { self.ring.submission().push(&entry(op).user_data(tag)) }.is_ok()
+    }
+
+    /// Queues `op`.
+    #[inline(always)]
+    pub fn push(&mut self, op: Op, tag: u64) {
+        while !self.try_push(op, tag) {
+            // The queue is full: hand it over. What the kernel cannot take now stays queued.
+            if self.ring.submit().is_err() {
+                self.ring.completion().sync();
+            }
+        }
+    }
+
+    /// Submits what was queued and passes what completed to `each`, after waiting up to `sleep`
+    /// for it. The doorbell's events have the tag [`BELL`](super::BELL).
+    pub fn enter(
+        &mut self,
+        sleep: Option<Duration>,
+        spin: &Spin,
+        mut each: impl FnMut(Event),
+    ) -> io::Result<()> {
+        self.watch_bell();
+        let sleep = sleep.filter(|_| self.bell_watched);
+        match self.submit_and_wait(sleep, spin) {
+            Err(error) if !is_transient(&error) => return Err(error),
+            _ => {}
+        }
+        for entry in self.ring.completion() {
+            let event = Event {
+                tag: entry.user_data(),
+                result: entry.result(),
+                more: cqueue::more(entry.flags()),
+                buffer: cqueue::buffer_select(entry.flags()),
+            };
+            if event.tag == super::BELL {
+                self.bell_watched = event.more;
+            }
+            each(event);
+        }
+        Ok(())
+    }
+
+    /// Whether no completion waits to be seen.
+    pub fn is_drained(&mut self) -> bool {
+        let is_empty = self.ring.completion().is_empty();
+        is_empty && !self.ring.submission().cq_overflow()
+    }
+
+    /// One system call, as a rule. With `sleep` it waits for a completion, which it first spins for
+    /// where that pays.
+    fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
+        let (submitter, mut submissions, mut completed) = self.ring.split();
+        // SAFETY: no argument is passed; whoever submits an `Op` keeps its memory.
+        let look = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
+        let to_submit = submissions.len() as u32;
+        let Some(mut sleep) = sleep else {
+            return look(to_submit);
+        };
+        if spin.pays() {
+            let looked = look(to_submit);
+            submissions.sync();
+            completed.sync();
+            if looked.is_err() || !completed.is_empty() {
+                return looked;
+            }
+            match spin.look(sleep, || submissions.taskrun()) {
+                Some(left) => sleep = left,
+                None => return look(0),
+            }
+        }
+        let timeout = Timespec::from(sleep);
+        submitter.submit_with_args(1, &SubmitArgs::new().timespec(&timeout))
+    }
+
+    /// Has the kernel tell when the doorbell is rung. It is never read: each ring counts by itself.
+    fn watch_bell(&mut self) {
+        if self.bell_watched {
+            return;
+        }
+        let entry = opcode::PollAdd::new(Fd(self.bell), libc::POLLIN as u32)
+            .multi(true)
+            .build();
+        // SAFETY: no memory is passed; the doorbell is open as long as the ring.
+        let pushed = unsafe { self.ring.submission().push(&entry.user_data(super::BELL)) };
+        self.bell_watched = pushed.is_ok();
+    }
+}
+
+#[inline(always)]
+fn entry(Op { fd, action }: Op) -> squeue::Entry {
+    let fd = Fd(fd);
+    match action {
+        Action::AcceptMulti => opcode::AcceptMulti::new(fd)
+            .flags(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)
+            .build(),
+        Action::ReceiveMulti => opcode::RecvMulti::new(fd, GROUP).build(),
+        Action::Cancel(tag) => opcode::AsyncCancel::new(tag).build(),
+        Action::Accept => opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())
+            .flags(libc::SOCK_CLOEXEC)
+            .build(),
+        Action::Connect(address, length) => opcode::Connect::new(fd, address, length).build(),
+        Action::Receive(bytes, length) => opcode::Recv::new(fd, bytes, length).build(),
+        Action::Send(bytes, length) => opcode::Send::new(fd, bytes, length)
+            .flags(SEND_FLAGS)
+            .build(),
+        Action::SendMessage(header) => opcode::SendMsg::new(fd, header)
+            .flags(SEND_FLAGS as u32)
+            .build(),
+        Action::Read {
+            bytes,
+            length,
+            offset,
+        } => opcode::Read::new(fd, bytes, length).offset(offset).build(),
+        Action::Write {
+            bytes,
+            length,
+            offset,
+            flags,
+        } => opcode::Write::new(fd, bytes, length)
+            .offset(offset)
+            .rw_flags(flags)
+            .build(),
+        Action::DataSync => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
+    }
+}
+
+/// Completions must be reaped first, a timeout, or a signal: the next turn goes on.
+fn is_transient(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EBUSY | libc::EINTR | libc::EAGAIN | libc::ETIME)
+    )
+}

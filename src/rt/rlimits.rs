@@ -1,0 +1,52 @@
+//! The resource limits of the process.
+
+/// Raises the soft limits of open files and locked memory to the hard ones. A shell's are low.
+pub fn raise_soft_limits() {
+    descriptors_max();
+    raise(libc::RLIMIT_MEMLOCK as i32);
+}
+
+/// Raises the soft limit of open files to the hard one, and answers it.
+pub fn descriptors_max() -> usize {
+    raise(libc::RLIMIT_NOFILE as i32)
+}
+
+/// The soft limit of locked memory.
+pub(super) fn locked_bytes_max() -> usize {
+    soft(get(libc::RLIMIT_MEMLOCK as i32))
+}
+
+fn raise(resource: i32) -> usize {
+    let mut limit = get(resource);
+    if limit.rlim_cur < limit.rlim_max {
+        limit.rlim_cur = limit.rlim_max;
+        // SAFETY: the call reads a local.
+        unsafe { libc::setrlimit(resource as _, &limit) };
+    }
+    soft(get(resource))
+}
+
+fn get(resource: i32) -> libc::rlimit {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: the call fills a local.
+    unsafe { libc::getrlimit(resource as _, &mut limit) };
+    limit
+}
+
+fn soft(limit: libc::rlimit) -> usize {
+    limit.rlim_cur.try_into().unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raising_twice_changes_nothing() {
+        assert!(descriptors_max() > 2);
+        assert_eq!(descriptors_max(), descriptors_max());
+    }
+}

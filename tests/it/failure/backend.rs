@@ -1,0 +1,202 @@
+//! The choice between io_uring and epoll. These tests need a kernel that allows io_uring.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use libc::{SYS_io_uring_enter, SYS_io_uring_register, SYS_io_uring_setup};
+
+use super::kernel::{for_nobody, nobody_with, start};
+use super::{ARGS, check, is_root, set};
+use crate::kit::{Cluster, Connection, Node, SMALL, bulk, field, ok, program};
+
+const FALLBACK: &str = "falling back to epoll";
+
+fn backend(connection: &mut Connection) -> String {
+    let info = connection.ask("INFO server").text();
+    let name = field(&info, "io_backend").expect("a backend");
+    let api = if name == "uring" { "io_uring" } else { name };
+    assert_eq!(field(&info, "multiplexing_api"), Some(api));
+    name.to_string()
+}
+
+/// The one line that reports the fallback.
+fn fallback(node: &Node) -> String {
+    let output = node.output();
+    let lines: Vec<_> = output.lines().filter(|l| l.contains("io_uring")).collect();
+    assert!(lines.len() == 1 && lines[0].contains(FALLBACK), "{output}");
+    lines[0].to_string()
+}
+
+/// Puts the child under a seccomp filter with `verdict` for one system call.
+fn filter(command: &mut Command, call: libc::c_long, verdict: u32) {
+    const LOAD_NUMBER: u16 = 0x20;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
+    let filter = [
+        step(LOAD_NUMBER, 0, 0, 0),
+        step(JUMP_IF_EQUAL, 0, 1, call as u32),
+        step(RETURN, 0, 0, verdict),
+        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    // SAFETY: prctl is async-signal-safe; the filter is copied by the kernel.
+    unsafe {
+        command.pre_exec(move || {
+            let program = libc::sock_fprog {
+                len: filter.len() as u16,
+                filter: filter.as_ptr().cast_mut(),
+            };
+            let mode = libc::SECCOMP_MODE_FILTER as libc::c_ulong;
+            let one: libc::c_ulong = 1;
+            let zero: libc::c_ulong = 0;
+            if libc::prctl(libc::PR_SET_NO_NEW_PRIVS, one, zero, zero, zero) == 0
+                && libc::prctl(libc::PR_SET_SECCOMP, mode, &program) == 0
+            {
+                return Ok(());
+            }
+            Err(io::Error::last_os_error())
+        });
+    }
+}
+
+fn fail_with(errno: i32) -> u32 {
+    libc::SECCOMP_RET_ERRNO | errno as u32
+}
+
+#[test]
+fn auto_falls_back_however_io_uring_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let refusals = [
+        (SYS_io_uring_setup, fail_with(libc::EPERM), "is denied"),
+        (SYS_io_uring_setup, fail_with(libc::ENOSYS), "is missing"),
+        (SYS_io_uring_setup, fail_with(libc::EINVAL), "too old"),
+        (SYS_io_uring_register, fail_with(libc::EINVAL), "too old"),
+        (SYS_io_uring_enter, fail_with(libc::EACCES), "is denied"),
+        // As systemd's SystemCallFilter without SystemCallErrorNumber.
+        (
+            SYS_io_uring_setup,
+            libc::SECCOMP_RET_KILL_PROCESS,
+            "is denied",
+        ),
+        (SYS_io_uring_enter, libc::SECCOMP_RET_TRAP, "is denied"),
+    ];
+    for (round, (call, verdict, cause)) in refusals.into_iter().enumerate() {
+        let args = ["--cores", "3", "--log-segment-size", "1mb"];
+        let mut node = start(program(), directory.path(), &args, |command| {
+            filter(command, call, verdict);
+        });
+        let mut connection = node.connect();
+        assert_eq!(backend(&mut connection), "epoll");
+        assert!(fallback(&node).contains(cause), "{}", node.output());
+        check(&mut connection, round);
+        assert_eq!(set(&mut connection, round), ok());
+        node.kill();
+    }
+}
+
+#[test]
+fn a_filter_that_allows_io_uring_changes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = start(program(), directory.path(), &ARGS, |command| {
+        filter(command, libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS);
+    });
+    assert_eq!(backend(&mut node.connect()), "uring");
+}
+
+#[test]
+fn uring_does_not_fall_back_and_names_the_remedies() {
+    for (errno, advice) in [
+        (libc::EPERM, "kernel.io_uring_disabled=0"),
+        (libc::EPERM, "seccomp"),
+        (libc::ENOSYS, "Linux 6.1"),
+        (libc::ENOSYS, "io-backend auto"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let args = ["--io-backend", "uring"];
+        let mut node = start(program(), directory.path(), &args, |command| {
+            filter(command, SYS_io_uring_setup, fail_with(errno));
+        });
+        let ended = node.wait_for_end();
+        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
+        assert!(ended.output.contains(advice), "{}", ended.output);
+    }
+}
+
+#[test]
+fn each_backend_opens_what_the_other_left_in_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    for (round, wanted) in ["auto", "epoll", "uring", "epoll"].into_iter().enumerate() {
+        let args = [&ARGS[..], &["--io-backend", wanted]].concat();
+        let mut node = Node::start(directory.path(), &args);
+        let mut connection = node.connect();
+        assert_eq!(backend(&mut connection), wanted.replace("auto", "uring"));
+        assert!(!node.output().contains(FALLBACK));
+        check(&mut connection, round * 20);
+        for number in round * 20..(round + 1) * 20 {
+            assert_eq!(set(&mut connection, number), ok());
+        }
+        node.kill();
+    }
+}
+
+#[test]
+fn a_cluster_can_mix_backends() {
+    let mut cluster = Cluster::together(3, 1, &SMALL[..]);
+    let peers = cluster.peers(3);
+    for (node, wanted) in ["epoll", "uring", "epoll"].into_iter().enumerate() {
+        cluster.start(node, &["--cluster-peers", &peers, "--io-backend", wanted]);
+    }
+    cluster.wait_for_all(3);
+    for node in 0..3 {
+        assert_eq!(set(&mut cluster.connect(node), node), ok());
+        let read = cluster
+            .connect((node + 1) % 3)
+            .ask(&format!("GET key:{node}"));
+        assert_eq!(read, bulk(format!("value:{node}")));
+    }
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn nobody_has_io_uring_with_8_mib_of_lockable_memory() {
+    if !is_root("nobody_has_io_uring_with_8_mib_of_lockable_memory") {
+        return;
+    }
+    let (_directory, binary, data) = for_nobody();
+    let args = ["--cores", "4", "--log-segment-size", "1mb"];
+    // Again and again at once: the kernel gives locked memory back late.
+    for round in 0..4 {
+        let mut node = start(&binary, &data, &args, nobody_with(8 << 20));
+        let mut connection = node.connect();
+        assert_eq!(backend(&mut connection), "uring");
+        check(&mut connection, round);
+        assert_eq!(set(&mut connection, round), ok());
+        assert_eq!(connection.ask("SAVE"), ok());
+        node.kill();
+    }
+}
+
+#[test]
+fn too_little_lockable_memory_is_named() {
+    if !is_root("too_little_lockable_memory_is_named") {
+        return;
+    }
+    let (_directory, binary, data) = for_nobody();
+    let names_it = |text: &str| {
+        ["ulimit -l", "LimitMEMLOCK"]
+            .iter()
+            .all(|p| text.contains(p))
+    };
+    for kib in [0, 64, 300] {
+        let args = ["--cores", "8", "--io-backend", "uring"];
+        let ended = start(&binary, &data, &args, nobody_with(kib << 10)).wait_for_end();
+        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
+        assert!(names_it(&ended.output), "{}", ended.output);
+
+        let mut node = start(&binary, &data, &args[..2], nobody_with(kib << 10));
+        assert_eq!(backend(&mut node.connect()), "epoll");
+        assert!(names_it(&fallback(&node)), "{}", node.output());
+        node.kill();
+    }
+}

@@ -1,0 +1,104 @@
+//! The limits of the host: its cgroup, its resource limits, its file systems.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use super::kernel::start;
+use super::{ARGS, check, is_root, set};
+use crate::kit::{Node, field, ok, program};
+
+/// Starts a node in a mount namespace of its own, after the shell commands `prepare`.
+fn start_after(prepare: &str, directory: &Path, args: &[&str]) -> Node {
+    let script = format!("set -e\n{prepare}\nexec \"$0\" \"$@\"");
+    let wrapper = directory.join("start");
+    let text = format!(
+        "#!/bin/sh\nexec unshare --mount sh -c '{script}' '{}' \"$@\"\n",
+        program().display()
+    );
+    // By another process: a child that another test forks meanwhile would keep the file open for writing.
+    let write = "printf %s \"$1\" >\"$0\" && chmod +x \"$0\"";
+    let mut shell = Command::new("sh");
+    let written = shell.args(["-c", write]).arg(&wrapper).arg(text).status();
+    assert!(written.unwrap().success());
+    start(&wrapper, &directory.join("data"), args, |command| {
+        command.current_dir(directory);
+    })
+}
+
+#[test]
+fn memory_and_cores_follow_the_process_own_cgroup() {
+    if !is_root("memory_and_cores_follow_the_process_own_cgroup") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    // The node sees a hierarchy of plain files, with the limits two levels below its root.
+    let prepare = r#"
+        mkdir -p groups/db.slice/quorate.service
+        echo max >groups/memory.max
+        echo 1000000000 >groups/db.slice/quorate.service/memory.max
+        echo 150000 100000 >groups/db.slice/cpu.max
+        echo 0::/db.slice/quorate.service >cgroup
+        echo "30 22 0:26 / $PWD/groups rw - cgroup2 cgroup2 rw" >mountinfo
+        mount --bind cgroup /proc/$$/cgroup
+        mount --bind mountinfo /proc/$$/mountinfo"#;
+    let mut node = start_after(prepare, directory.path(), &["--maxmemory", "25%"]);
+    let info = node.connect().ask("INFO").text();
+    assert_eq!(field(&info, "total_system_memory"), Some("1000000000"));
+    assert_eq!(field(&info, "maxmemory"), Some("250000000"));
+    assert_eq!(field(&info, "cores"), Some("1"));
+}
+
+#[test]
+fn a_file_system_without_a_size_is_not_full() {
+    if !is_root("a_file_system_without_a_size_is_not_full") {
+        return;
+    }
+    for mount in ["-t ramfs", "-t tmpfs -o size=0"] {
+        let directory = tempfile::tempdir().unwrap();
+        let prepare = format!("mkdir data\nmount {mount} none data");
+        let mut node = start_after(&prepare, directory.path(), &ARGS);
+        let mut connection = node.connect();
+        // Several segments, and a value that is larger than one.
+        let (written, refusal) = super::set_until_refused(&mut connection, 400);
+        assert_eq!(refusal, None, "{mount}");
+        let large = connection.call(&["SET", "large", &"x".repeat(3 << 20)]);
+        assert_eq!(large.unwrap(), ok());
+        assert_eq!(connection.ask("SAVE"), ok());
+        check(&mut connection, written);
+        node.stop();
+    }
+}
+
+#[test]
+fn soft_limits_are_raised_to_the_hard_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    let lower = || {
+        for (resource, soft) in [(libc::RLIMIT_NOFILE, 16), (libc::RLIMIT_MEMLOCK, 0)] {
+            // SAFETY: both calls are async-signal-safe, and take a local.
+            let lowered = unsafe {
+                let mut limit: libc::rlimit = std::mem::zeroed();
+                libc::getrlimit(resource, &mut limit);
+                limit.rlim_cur = soft;
+                libc::setrlimit(resource, &limit)
+            };
+            if lowered != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        Ok(())
+    };
+    let mut node = start(program(), directory.path(), &ARGS, |command| {
+        // SAFETY: see above.
+        unsafe { command.pre_exec(lower) };
+    });
+    assert_eq!(set(&mut node.connect(), 0), ok());
+    assert!(!node.output().contains("MEMLOCK"), "{}", node.output());
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.process_id())).unwrap();
+    for name in ["Max open files", "Max locked memory"] {
+        let line = limits.lines().find_map(|line| line.strip_prefix(name));
+        let values: Vec<_> = line.unwrap().split_whitespace().collect();
+        assert_eq!(values[0], values[1], "{name}");
+    }
+}
