@@ -192,6 +192,7 @@ fn an_application_and_a_server_are_one_cluster() {
 /// The call has no session to hold it while the subscribers of the other cores are counted.
 #[test]
 fn a_script_of_the_application_publishes_to_its_clients() {
+    register();
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
     let builder = Node::builder().dir(folder.path()).cores(4).port(port);
     let node = builder.start().unwrap();
