@@ -16,6 +16,8 @@ use object_store::path::{Path as Key, PathPart};
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayloadMut, RetryConfig};
 use tokio::runtime::{self, Runtime};
 
+use crate::config::redact;
+
 use super::file::Target;
 use super::transport::Transport;
 use super::{Listing, S3};
@@ -65,7 +67,7 @@ impl Bucket {
             .with_http_connector(Transport::from_env());
         Ok(Arc::new(Bucket {
             name: name.into(),
-            store: store.build().map_err(|error| named(&error))?,
+            store: store.build().map_err(|error| named(&said(&error)))?,
             runtime: runtime.map_err(|error| named(&error))?,
         }))
     }
@@ -133,9 +135,13 @@ impl Bucket {
     }
 }
 
-/// A bucket answers with several lines.
+/// An error on one line, without secrets. Its URL may hold the endpoint's login or a web identity token, and after
+/// its message an S3 error document may repeat the request with the session token.
 fn said(error: &object_store::Error) -> String {
-    error.to_string().replace(['\r', '\n'], " ")
+    let text = error.to_string();
+    let cut = |tag: &str| Some(&text[..text.find(tag)? + tag.len()]);
+    let text = cut("</Message>").or(cut("</Code>")).unwrap_or(&text);
+    Vec::from_iter(text.split_whitespace().map(redact)).join(" ")
 }
 
 fn broken(error: object_store::Error) -> io::Error {

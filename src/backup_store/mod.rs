@@ -71,6 +71,28 @@ pub fn is_remote(path: &Path) -> bool {
     path.to_str().is_some_and(|path| path.starts_with(S3))
 }
 
+/// Credentials in a URL are never used. They would become part of a path, and so of every message about it.
+///
+/// `@`, `:` and `?` alone are valid in a key, and Ceph names buckets `tenant:bucket`.
+fn refuse_credentials(text: &str) -> Result<(), String> {
+    const PARAMETERS: [&str; 6] = ["credential", "key", "pass", "secret", "signature", "token"];
+    let Some((_, rest)) = text.split_once("://") else {
+        return Ok(());
+    };
+    let authority = rest.split('/').next().unwrap_or_default();
+    let has_login = authority.contains('@') || (authority.contains(':') && rest.contains('@'));
+    let query = rest
+        .split_once('?')
+        .map_or("", |(_, query)| query)
+        .to_lowercase();
+    let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    if has_login || pairs.any(|(name, _)| PARAMETERS.iter().any(|part| name.contains(part))) {
+        let advice = "use s3://bucket/folder with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+        return Err(format!("credentials in a URL are not supported: {advice}"));
+    }
+    Ok(())
+}
+
 /// Reads a file from its beginning, wherever it is.
 ///
 /// # Errors
@@ -106,8 +128,9 @@ impl Location {
     /// A folder, or `s3://bucket/folder`.
     ///
     /// # Errors
-    /// The environment does not say how to get into the bucket.
+    /// The URL holds credentials, or the environment does not say how to get into the bucket.
     pub fn at(text: &str) -> Result<Location, String> {
+        refuse_credentials(text)?;
         let Some(rest) = text.strip_prefix(S3) else {
             return Ok(Location::Folder(text.into()));
         };
@@ -120,6 +143,7 @@ impl Location {
     /// # Errors
     /// As [`Location::at`], or the path names no file.
     pub fn of_file(path: &str) -> Result<(Location, String), String> {
+        refuse_credentials(path)?;
         let (folder, name) = match path.rsplit_once('/') {
             Some(("", name)) => ("/", name),
             Some(parts) => parts,
@@ -344,6 +368,28 @@ mod tests {
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
         assert_eq!(location.backups().unwrap(), names[2..4]);
+    }
+
+    #[test]
+    fn credentials_in_a_url_are_refused_and_not_quoted() {
+        for url in [
+            "s3://KEY:s3cret@bucket",
+            "s3://KEY:s3cret/s3cret@bucket/a",
+            "s3://bucket/a?region=b&secretKey=s3cret/c",
+            "https://s3cret@host/bucket/",
+            "https://host/bucket/a?X-Amz-Signature=s3cret",
+        ] {
+            for why in [Location::at(url).err(), Location::of_file(url).err()] {
+                assert!(why.unwrap().starts_with("credentials in a URL"), "{url}");
+            }
+        }
+        for path in [
+            "s3://tenant:bucket/a",
+            "s3://bucket/a@b?c=d",
+            "/a:b@c?key=d",
+        ] {
+            assert_eq!(refuse_credentials(path), Ok(()));
+        }
     }
 
     #[test]

@@ -243,6 +243,11 @@ pub(super) fn read_user(name: &[u8], words: Vec<&[u8]>, reading: &Reading) -> Re
     let user = checked(None, name, &rules, reading).map(|(user, _)| user);
     // Nobody has sent a command.
     user.map_err(|error| {
+        // A word that is no rule may be a password without its `>`, or the rest of one with a space.
+        let is_unknown = |rule: &Vec<u8>| error.0 == refused(rule, Mistake::Syntax).0;
+        if let Some(at) = rules.iter().position(is_unknown) {
+            return format!("Syntax error in rule {}", at + 1);
+        }
         let text = error.0.trim_start_matches("ERR ");
         text.replacen("ACL SETUSER modifier", "applying operation", 1)
     })

@@ -202,6 +202,8 @@ mod tests {
                 "user 'alice': Error in applying operation '+nosuch'",
             ),
             ("alice >s3cret <s3", "operation '<(redacted)': The password"),
+            ("alice on s3cret", "user 'alice': Syntax error in rule 2"),
+            ("alice >my s3cret", "user 'alice': Syntax error in rule 2"),
             ("alice (+get", "Unmatched parenthesis"),
         ] {
             let why = asked(&[("user", line)]).unwrap_err();

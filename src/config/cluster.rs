@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::address::{NodeAddress, PEER_PORT_OFFSET};
 use crate::escape;
 
+use super::redact::may_begin_secret;
 use super::settings::Config;
 use super::table::Name;
 use super::value::Value;
@@ -133,6 +134,15 @@ impl Config {
         self.addresses(Name::AnnounceAddress).pop()
     }
 
+    /// Whether `bind` has the wildcards of both IPv4 and IPv6.
+    pub fn binds_both_wildcards(&self) -> bool {
+        let has = |wildcards: [&str; 2]| {
+            let mut hosts = self.bind().iter();
+            hosts.any(|host| wildcards.contains(&host.trim_start_matches('-')))
+        };
+        has(["*", "0.0.0.0"]) && has(["::*", "::"])
+    }
+
     /// What this node's machine fails together with; may be empty.
     pub fn zone(&self) -> String {
         self.show(Name::Zone)
@@ -254,6 +264,14 @@ impl Config {
 /// # Errors
 /// Which word is none, or comes twice.
 pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
+    let is_address = |text: &str| text.is_empty() || text.parse::<NodeAddress>().is_ok();
+    let is_valid = |word: &String| word.split(',').map(str::trim).all(is_address);
+    if words
+        .iter()
+        .any(|word| !is_valid(word) && may_begin_secret(word))
+    {
+        return Err("invalid node address: expected host:port or host:port@peerport".into());
+    }
     let mut found = Vec::new();
     let texts = words.iter().flat_map(|word| word.split(','));
     for text in texts.map(str::trim).filter(|text| !text.is_empty()) {

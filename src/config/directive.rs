@@ -66,27 +66,6 @@ pub(super) enum Effect {
     Ignored(&'static str),
 }
 
-/// Directives whose values are repeated in no message and shown to no client.
-const SECRET: &[&str] = &[
-    "cluster-secret",
-    "cluster-secret-old",
-    "masterauth",
-    "masteruser",
-    "primaryauth",
-    "primaryuser",
-    "requirepass",
-    "tls-client-key-file-pass",
-    "tls-key-file-pass",
-    "user",
-];
-
-/// Whether a directive of this name, in any case, holds a secret.
-pub fn is_secret(name: &[u8]) -> bool {
-    SECRET
-        .iter()
-        .any(|secret| secret.as_bytes().eq_ignore_ascii_case(name))
-}
-
 /// One directive.
 #[derive(Debug)]
 pub(super) struct Directive {

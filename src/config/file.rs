@@ -8,7 +8,7 @@ use crate::error::Fatal;
 use crate::glob;
 use crate::limits::{INCLUDES_DEEP_MAX, REFUSALS_SHOWN_MAX};
 
-use super::directive::is_secret;
+use super::redact::{self, redact};
 use super::settings::Config;
 use super::table::{Name, Place};
 use super::value::Value;
@@ -74,7 +74,8 @@ impl Reader {
         match fs::read(path) {
             Ok(bytes) => self.read_text(&bytes, &path.display().to_string(), depth),
             Err(error) => {
-                let error = Fatal::io("reading the configuration file", path, error);
+                let shown = redact(&path.to_string_lossy()).into_owned();
+                let error = Fatal::io("reading the configuration file", shown, error);
                 self.refused.push(error.to_string());
             }
         }
@@ -241,13 +242,7 @@ impl Reader {
 
     fn check(&mut self, result: Result<(), String>, name: &str, values: &[String], place: &str) {
         if let Err(why) = result {
-            let line = if is_secret(name.as_bytes()) && !values.is_empty() {
-                format!("{name} (redacted)")
-            } else {
-                values.iter().fold(name.to_string(), |line, word| {
-                    line + " " + &words::quote(word)
-                })
-            };
+            let line = redact::line(name, values);
             self.refuse(place, &format!("'{line}': {why}"));
         }
     }

@@ -5,7 +5,7 @@
 //!   `CONFIG GET|SET|REWRITE` and the typed accessors of [`Config`] read it.
 //! - A setting is what it says: what cannot be had is refused with the reason, and what has no
 //!   effect is noted at the start. Redis' directives without effect show what the file said.
-//! - No message and no reply holds a secret.
+//! - No message and no reply holds a secret (`redact.rs`).
 //! - `Config` is plain data and knows no node: whoever changes it spreads the change.
 //!
 //! A value comes from the default, then the file (and what it includes), then standard input,
@@ -24,6 +24,7 @@ mod level;
 mod logging;
 mod modules;
 mod output_limit;
+mod redact;
 #[cfg(test)]
 pub(crate) mod reference_tests;
 mod rewrite;
@@ -37,13 +38,13 @@ mod value;
 pub mod words;
 
 pub use cluster::FollowerMode;
-pub use directive::is_secret;
 pub use eviction::{Eviction, First, Policy};
 pub use file::Rename;
 pub use keyspace_events::{EventClass, KeyspaceEvents};
 pub use level::{Consistency, Durability};
 pub use logging::Logging;
 pub use output_limit::{OutputLimit, OutputLimits};
+pub use redact::{is_secret, redact};
 pub use rewrite::replace_file;
 pub use settings::{Changes, Config, SetError};
 pub use startup::{Startup, VERSION};

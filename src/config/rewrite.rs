@@ -101,8 +101,10 @@ pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
     let written = options
         .open(&fresh)
         .and_then(|mut file| {
+            // Only root may give a file away, but its owner may choose any of its own groups.
             if let Some(old) = old
-                && fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
+                && (fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
+                    || fchown(&file, None, Some(old.gid())).is_ok())
             {
                 file.set_permissions(old.permissions())?;
             }
@@ -112,6 +114,9 @@ pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
         .and_then(|()| fs::rename(&fresh, path));
     if written.is_err() {
         let _ = fs::remove_file(&fresh);
+    } else if let Some(folder) = path.parent() {
+        // Makes the rename durable. The file is replaced even where a folder cannot be opened or synced.
+        let _ = fs::File::open(Path::new(".").join(folder)).and_then(|folder| folder.sync_all());
     }
     written
 }

@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use crate::glob;
 
-use super::directive::{Effect, is_secret};
+use super::directive::Effect;
 use super::foreign::ALIASES;
 use super::level::Durability;
+use super::redact::{is_hidden, is_secret, redact, takes_urls};
 use super::table::{DIRECTIVES, Name, Place, defaults};
 use super::value::Value;
 use super::words;
 
 /// Every setting of a node. Plain data: each core keeps a copy, and the node spreads changes.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct Config {
     /// By [`Place`].
     values: Vec<Value>,
@@ -68,6 +69,13 @@ const READ_AGAIN: [Name; 5] = [
     Name::TlsCaCertFile,
     Name::TlsCaCertDir,
 ];
+
+impl fmt::Debug for Config {
+    /// As `CONFIG GET *`, so without secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.get("*")).finish()
+    }
+}
 
 impl Default for Config {
     fn default() -> Self {
@@ -171,6 +179,19 @@ impl Config {
         }
     }
 
+    /// A value for clients: empty if it is a secret, and URLs without their credentials.
+    fn show_redacted(&self, place: Place) -> String {
+        let name = place.directive().name;
+        match &self.values[place.index()] {
+            _ if is_hidden(name) => String::new(),
+            Value::List(urls) if takes_urls(name) => {
+                Vec::from_iter(urls.iter().map(|url| redact(url))).join(" ")
+            }
+            Value::Text(url) if takes_urls(name) => redact(url).into_owned(),
+            _ => self.show_at(place),
+        }
+    }
+
     /// Names and values of the directives that match a glob pattern, in any case (`CONFIG GET`);
     /// older names are shown beside the present ones, as in Redis. A secret is an empty text.
     pub fn get(&self, pattern: &str) -> Vec<(String, String)> {
@@ -184,10 +205,7 @@ impl Config {
         present
             .chain(older)
             .filter(|(name, _)| matches(name))
-            .map(|(name, place)| match is_secret(name.as_bytes()) {
-                true => (name.to_string(), String::new()),
-                false => (name.to_string(), self.show_at(place)),
-            })
+            .map(|(name, place)| (name.to_string(), self.show_redacted(place)))
             .collect()
     }
 
@@ -228,8 +246,9 @@ impl Config {
             }
             named.push(place);
             let directive = place.directive();
-            let is_shown = !is_secret(directive.name.as_bytes());
-            if text.is_empty() && !is_shown && !matches!(directive.effect, Effect::Users) {
+            let is_redacted = is_secret(directive.name.as_bytes());
+            let is_password = matches!(directive.effect, Effect::Users);
+            if is_redacted && !is_password && text == self.show_redacted(place) {
                 // What `CONFIG GET` shows of it, written back.
                 continue;
             }

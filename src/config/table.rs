@@ -295,7 +295,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::ClusterPeers, "cluster-peers", "\"\"", Addresses(MEMBERS_MAX), Start, "Nodes that bootstrap a cluster, including this one; also host:port@peerport."),
     directive(Name::Expect, "expect", "0", int(0, MEMBERS_MAX as i64), Start, "Number of initial voters at bootstrap; 0: all of cluster-peers."),
     directive(Name::Join, "join", "\"\"", Addresses(MEMBERS_MAX), Start, "Members of an existing cluster to join; ignored once this node is a member."),
-    directive(Name::Discover, "discover", "\"\"", List, Start, "Peer discovery for bootstrap: dns:, kubernetes:, nats://, exec:."),
+    directive(Name::Discover, "discover", "\"\"", List, Start, "Peer discovery for bootstrap: dns:, kubernetes:, nats://, tls://, exec:."),
     directive(Name::ClusterSecret, "cluster-secret", "\"\"", Text, Live, "Shared secret that authenticates peers and encrypts their traffic."),
     directive(Name::ClusterSecretOld, "cluster-secret-old", "\"\"", Text, Live, "Second accepted secret, for rolling rotation; set it to cluster-secret to disable it."),
     directive(Name::ClusterInsecure, "cluster-insecure", "no", Flag, Live, "Accept unauthenticated remote peers, without cluster-secret or tls-cluster."),

@@ -57,6 +57,10 @@ impl Endpoint {
         if text.starts_with('/') {
             return Ok(endpoint(text, 0));
         }
+        if text.contains('@') || text.contains("://") {
+            // Not quoted: it may hold a password.
+            return Err("invalid server address: expected host:port, redis:// or rediss://".into());
+        }
         let parts = text.rsplit_once(':');
         let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
         match parts {

@@ -1,0 +1,109 @@
+//! Which settings hold secrets, and how values appear in messages and replies without them.
+
+use std::borrow::Cow;
+
+use super::words;
+
+const REDACTED: &str = "(redacted)";
+
+/// Directives whose whole value is a secret: `CONFIG GET` shows an empty string.
+const HIDDEN: &[&str] = &[
+    "cluster-secret",
+    "cluster-secret-old",
+    "masterauth",
+    "masteruser",
+    "primaryauth",
+    "primaryuser",
+    "requirepass",
+    "tls-client-key-file-pass",
+    "tls-key-file-pass",
+    "user",
+];
+
+/// Directives that take URLs: `CONFIG GET` shows them without credentials.
+const WITH_URLS: &[&str] = &["backup-dir", "discover"];
+
+fn is_among(names: &[&str], name: &[u8]) -> bool {
+    let mut names = names.iter();
+    names.any(|one| one.as_bytes().eq_ignore_ascii_case(name))
+}
+
+pub(super) fn is_hidden(name: &str) -> bool {
+    is_among(HIDDEN, name.as_bytes())
+}
+
+pub(super) fn takes_urls(name: &str) -> bool {
+    is_among(WITH_URLS, name.as_bytes())
+}
+
+/// Whether the value of a directive of this name, in any case, may hold a secret.
+pub fn is_secret(name: &[u8]) -> bool {
+    is_among(HIDDEN, name) || is_among(WITH_URLS, name)
+}
+
+/// A URL without its credentials and query, or an `exec:` source without arguments. Other text is unchanged.
+///
+/// The URL may be malformed, and a password may hold any character, so all before the last `@` is removed.
+pub fn redact(text: &str) -> Cow<'_, str> {
+    if text.starts_with("exec:")
+        && let Some((program, _)) = text.split_once(char::is_whitespace)
+    {
+        return format!("{} {REDACTED}", redact(program)).into();
+    }
+    let is_scheme = |scheme: &str| !scheme.contains(['@', '?', ':']);
+    let Some((scheme, rest)) = text.split_once("://").filter(|(one, _)| is_scheme(one)) else {
+        // `host:port@peerport` and `dns:name@server` have no credentials.
+        return match text.rsplit_once('@') {
+            Some((login, host))
+                if login.contains(':') && host.parse::<u16>().is_err() && !is_dns(text) =>
+            {
+                format!("{REDACTED}@{}", without_query(host)).into()
+            }
+            _ if text.contains("://") => without_query(text),
+            _ => text.into(),
+        };
+    };
+    match rest.rsplit_once('@') {
+        // The `@` may be part of the query.
+        Some((login, _)) if login.contains('?') => format!("{scheme}://{REDACTED}").into(),
+        Some((_, host)) => format!("{scheme}://{REDACTED}@{}", without_query(host)).into(),
+        None => without_query(text),
+    }
+}
+
+fn is_dns(text: &str) -> bool {
+    text.starts_with("dns:") && !text.contains('/')
+}
+
+fn without_query(text: &str) -> Cow<'_, str> {
+    match text.split_once('?') {
+        Some((path, _)) => format!("{path}?{REDACTED}").into(),
+        None => text.into(),
+    }
+}
+
+/// A refused configuration line, for its error message. It ends where a secret may begin.
+pub(super) fn line(name: &str, values: &[String]) -> String {
+    let mut line = name.to_string();
+    // A renamed command is protected by its new name.
+    let is_renamed = name.eq_ignore_ascii_case("rename-command");
+    for (at, value) in values.iter().enumerate() {
+        if is_secret(name.as_bytes()) || (is_renamed && at > 0) || may_begin_secret(value) {
+            return format!("{line} {REDACTED}");
+        }
+        line = format!("{line} {}", words::quote(value));
+    }
+    line
+}
+
+/// Whether a word is a URL, or names a secret directive: a missing newline or dash makes that a value.
+pub(super) fn may_begin_secret(word: &str) -> bool {
+    let mut names = word.split([' ', '=']);
+    word.contains("://")
+        || redact(word) != word
+        || names.any(|name| is_secret(name.trim_start_matches('-').as_bytes()))
+}
+
+#[cfg(test)]
+#[path = "redact_tests.rs"]
+mod tests;

@@ -1,0 +1,140 @@
+use super::*;
+use crate::config::Config;
+use crate::config::directive::Kind;
+use crate::config::foreign::ALIASES;
+use crate::config::table::Place;
+
+const SECRET: &str = "s3cret";
+
+/// Ways to write a secret into a URL, valid or not.
+const URLS: &[&str] = &[
+    "nats://me:s3cret@host/nodes",
+    "nats://s3cret@host/nodes",
+    "nats://me:%40s3cret%2F@[::1]:4222/nodes",
+    "nats://me:s3cret@s3cret/s3cret?s3cret,s3cret@host/nodes",
+    "nats:me:s3cret@host/nodes",
+    "tls://host/nodes?key-pass=s3cret",
+    "tls://host/nodes?key-pass=s3cret@s3cret",
+    "s3://KEY:s3cret/s3cret@bucket/folder",
+    "s3://bucket/folder?X-Amz-Signature=s3cret",
+    "REDISS://:s3cret@host:6379",
+    "me:s3cret@host:6379",
+    "me:s3cret://s3cret@host:6379",
+];
+
+/// Free-text directives that are known to hold no secret. A new one belongs here or into a list of `redact.rs`.
+const PUBLIC: &str = "\
+    bind unixsocket unixsocketgroup tls-cert-file tls-key-file tls-ca-cert-file tls-ca-cert-dir tls-protocols \
+    tls-ciphers tls-ciphersuites http-bind aclfile dir sentinel-master-name zone logfile pidfile replicaof \
+    tls-dh-params-file tls-client-cert-file tls-client-key-file replica-announce-ip availability-zone \
+    cluster-announce-hostname cluster-announce-human-nodename cluster-announce-ip cluster-config-file \
+    cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-slot-stats-enabled appenddirname \
+    appendfilename dbfilename hash-seed aof_rewrite_cpulist bgsave_cpulist bio_cpulist server_cpulist \
+    bind-source-addr rdma-bind syslog-facility syslog-ident shutdown-on-sigint shutdown-on-sigterm \
+    ignore-warnings latency-tracking-info-percentiles locale-collate oom-score-adj-values proc-title-template \
+    debug-context";
+
+fn names() -> impl Iterator<Item = &'static str> {
+    let aliases = ALIASES.iter().map(|(alias, _)| *alias);
+    Place::all().map(|one| one.directive().name).chain(aliases)
+}
+
+/// Everything that reading a line, and setting it at runtime, shows to anybody.
+fn outputs(name: &str, value: &str) -> String {
+    let mut config = Config::default();
+    let set = config.clone().set(&[(name, value)]).err();
+    let read = config.read_text(&format!("{name} {value}")).err();
+    let errors = format!("{set:?} {read:?} {:?}", config.notices());
+    match is_secret(name.as_bytes()) {
+        true => format!("{errors} {:?} {config:?}", config.get("*")),
+        false => errors,
+    }
+}
+
+#[test]
+fn every_text_setting_is_classified() {
+    let is_text = |kind| matches!(kind, Kind::Text | Kind::List | Kind::Lines);
+    let texts = Place::all().map(Place::directive);
+    let texts = texts.filter(|one| is_text(one.kind)).map(|one| one.name);
+    let public: Vec<&str> = texts.filter(|name| !is_secret(name.as_bytes())).collect();
+    assert_eq!(public, Vec::from_iter(PUBLIC.split_whitespace()));
+    for (alias, name) in ALIASES {
+        assert_eq!(is_hidden(alias), is_hidden(name), "{alias}");
+        assert_eq!(takes_urls(alias), takes_urls(name), "{alias}");
+    }
+}
+
+#[test]
+fn no_setting_shows_a_secret() {
+    for name in names() {
+        let mut values = vec![
+            format!("1 requirepass {SECRET}"),
+            format!("1 -masterauth={SECRET}"),
+        ];
+        if is_secret(name.as_bytes()) {
+            values.clear();
+        }
+        if is_hidden(name) {
+            values.extend([SECRET, "s3cret s3cret", "\"s3cret"].map(String::from));
+        }
+        let is_free = |kind| matches!(kind, Kind::Addresses(_)) || is_secret(name.as_bytes());
+        let urls = match is_free(Place::find(name).unwrap().directive().kind) {
+            true => URLS,
+            false => &URLS[..1],
+        };
+        values.extend(urls.iter().map(ToString::to_string));
+        for value in values {
+            let shown = outputs(name, &value);
+            assert!(!shown.contains(SECRET), "{name} {value}: {shown}");
+        }
+    }
+}
+
+#[test]
+fn lines_outside_the_table_show_no_secret() {
+    for name in ["include", "loadmodule", "discovr", ""] {
+        for url in URLS {
+            let error = Config::default().read_text(&format!("{name} {url}"));
+            assert!(!format!("{error:?}").contains(SECRET), "{error:?}");
+        }
+    }
+    let error = Config::default().read_text("rename-command CONFIG s3cret s3cret");
+    let error = error.unwrap_err().to_string();
+    assert!(
+        error.contains("'rename-command CONFIG (redacted)'"),
+        "{error}"
+    );
+}
+
+#[test]
+fn redaction_keeps_what_is_public() {
+    for (text, expected) in [
+        ("nats://me:pw@host:1/a", "nats://(redacted)@host:1/a"),
+        ("tls://host/a?key-pass=pw", "tls://host/a?(redacted)"),
+        ("exec:/bin/find --token pw", "exec:/bin/find (redacted)"),
+    ] {
+        assert_eq!(redact(text), expected);
+    }
+    for text in [
+        "nats://host/a",
+        "s3://bucket/folder",
+        "dns:name@127.0.0.1:53",
+        "kubernetes:app=quorate",
+        "exec:/bin/find",
+        "host:1@2",
+        "/backups/a@b?",
+    ] {
+        assert_eq!(redact(text), text);
+    }
+}
+
+#[test]
+fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
+    let line = "discover nats://me:s3cret@host/nodes dns:name@::1\n";
+    let mut config = Config::default();
+    config.read_text(line).unwrap();
+    let shown = config.get("discover").remove(0).1;
+    assert_eq!(shown, "nats://(redacted)@host/nodes dns:name@::1");
+    assert!(config.set(&[("discover", &shown)]).unwrap().own.is_empty());
+    assert_eq!(config.rewritten(line), line);
+}
