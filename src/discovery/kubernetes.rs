@@ -44,9 +44,7 @@ impl Slices {
     fn at(selector: &str, server: &str, account: &Path) -> Result<Slices, String> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./=!,()".contains(&byte);
         if !selector.contains('=') || !selector.bytes().all(is_plain) {
-            return Err(format!(
-                "invalid label selector '{selector}': expected LABEL=VALUE"
-            ));
+            return Err("invalid label selector: expected LABEL=VALUE".into());
         }
         Ok(Slices {
             selector: selector.to_string(),
@@ -77,7 +75,7 @@ impl Slices {
             "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector}"
         );
         let exchange = async {
-            let client = http_client::builder(&tls).no_proxy().read_timeout(TIMEOUT);
+            let client = http_client::builder(&tls).no_proxy().timeout(2 * TIMEOUT);
             let request = client.build()?.get(url).bearer_auth(token);
             let mut response = request.header("accept", "application/json").send().await?;
             let mut body = Vec::new();

@@ -6,6 +6,7 @@
 //!
 //! Invariants
 //! - What a source said last counts until it says something else: an error takes no address away.
+//! - No log line or error holds the credentials of a source.
 //! - Each source ends within some seconds, whatever is at its other end.
 //!
 //! Not done here: asking the nodes (`node/cluster/bootstrap.rs`).
@@ -14,6 +15,8 @@ mod dns;
 mod kubernetes;
 mod nats;
 mod program;
+#[cfg(test)]
+mod server_tests;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,6 +25,7 @@ use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use crate::address::NodeAddress;
+use crate::config::redact;
 use crate::sync::Mutex;
 
 /// How often is looked while a node has no cluster, and from then on.
@@ -71,20 +75,20 @@ pub fn bring(source: Box<dyn Discover>) -> String {
 /// The source that a word of the setting `discover` names. `own` is where this node is reached.
 ///
 /// # Errors
-/// What is wrong with it.
+/// What is wrong with it. The word is not quoted: it may be a password that an unquoted space split off.
 fn source(word: &str, own: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let wrong = || {
-        format!(
-            "invalid discover '{word}': expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT or \
-             exec:PROGRAM"
-        )
+        "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
+            .to_string()
     };
     let (kind, rest) = word.split_once(':').ok_or_else(wrong)?;
     match kind {
         _ if rest.is_empty() => Err(wrong()),
         "dns" => dns::Names::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
         "kubernetes" => kubernetes::Slices::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
-        "nats" => nats::Subject::new(rest, own).map(|one| Box::new(one) as Box<dyn Discover>),
+        "nats" | "tls" => {
+            nats::Subject::new(word, own).map(|one| Box::new(one) as Box<dyn Discover>)
+        }
         "exec" => Ok(Box::new(program::Program::new(rest))),
         "own" => {
             let mut brought = brought();
@@ -115,9 +119,10 @@ impl Finder {
     /// # Errors
     /// What is wrong with one, or there can be no thread.
     pub fn start(words: &[String], own: &NodeAddress) -> Result<Finder, String> {
-        let sources = words
-            .iter()
-            .map(|word| Ok((word.clone(), source(word, own)?)));
+        let sources = words.iter().zip(1..).map(|(word, number)| {
+            let invalid = |why| format!("invalid discover source {number}: {why}");
+            Ok((redact(word).into(), source(word, own).map_err(invalid)?))
+        });
         let sources: Vec<(String, Box<dyn Discover>)> = sources.collect::<Result<_, String>>()?;
         let found = Arc::new(Mutex::new(Found::default()));
         let (shared, own) = (Arc::downgrade(&found), own.clone());
@@ -192,7 +197,9 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
         return Err(format!("too many addresses: {}", words.len()));
     }
     let distance = own.peer_port.wrapping_sub(own.port);
-    let read = |word: &String| {
+    let read = |(word, number): (&String, usize)| {
+        let bracketed = word.strip_prefix('[').and_then(|one| one.strip_suffix(']'));
+        let word = bracketed.unwrap_or(word);
         let is_host = word.parse::<IpAddr>().is_ok() || !word.contains(':');
         if is_host && !word.is_empty() && !word.contains(char::is_whitespace) {
             return Ok(NodeAddress {
@@ -200,7 +207,9 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
                 ..own.clone()
             });
         }
-        let address: NodeAddress = word.parse()?;
+        // Not quoted: a program may print anything.
+        let invalid = |_| format!("address {number} is not host, host:port or host:port@peerport");
+        let address: NodeAddress = word.parse().map_err(invalid)?;
         match word.contains('@') {
             true => Ok(address),
             false => Ok(NodeAddress {
@@ -209,7 +218,7 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
             }),
         }
     };
-    words.iter().map(read).collect()
+    words.iter().zip(1..).map(read).collect()
 }
 
 #[cfg(test)]
@@ -222,12 +231,13 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_as_this_nodes_own() {
-        let words = ["a", "10.0.0.1", "fd00::1", "b:8000", "c:1@2"].map(String::from);
+        let words = ["a", "10.0.0.1", "fd00::1", "[fd00::2]", "b:8000", "c:1@2"].map(String::from);
         let found = addresses(&words, &own()).unwrap();
         let expected = [
             "a:7000@7100",
             "10.0.0.1:7000@7100",
             "[fd00::1]:7000@7100",
+            "[fd00::2]:7000@7100",
             "b:8000@8100",
             "c:1@2",
         ];

@@ -43,6 +43,7 @@ mod pause;
 mod protocol;
 mod pubsub;
 mod reads;
+mod redaction;
 mod releases;
 mod replay_memory;
 mod script_diagnostics;

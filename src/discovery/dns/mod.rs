@@ -1,0 +1,138 @@
+//! `dns:NAME[@SERVER]`: the addresses of a name, or for a name that starts with `_`, its SRV targets (RFC 2782).
+//!
+//! Without a server, addresses come from the system's resolver, which also reads `/etc/hosts`. It has no call for
+//! SRV records, so those are queried here, with the servers and search list of `/etc/resolv.conf`.
+//!
+//! Invariants
+//! - A target that does not resolve, or is slow to, does not hide the others.
+//! - A failed query for one address family does not hide the other.
+//!
+//! Not done here: SRV priorities and weights, because every node is wanted.
+
+mod query;
+mod resolver;
+#[cfg(test)]
+mod tests;
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::thread;
+
+use super::Discover;
+use query::{A, AAAA, Record, SRV};
+use resolver::{PORT, Resolver};
+
+/// SRV targets that are resolved at once, each on a thread: all members of the largest cluster.
+const PARALLEL_LOOKUPS: usize = 32;
+
+pub struct Names {
+    name: String,
+    server: Option<SocketAddr>,
+    /// The SRV targets that had no address at the last poll. A change is logged.
+    unresolved: Vec<String>,
+}
+
+impl Names {
+    /// # Errors
+    /// The name or the server's address is invalid.
+    pub fn new(text: &str) -> Result<Names, String> {
+        let (name, server) = match text.split_once('@') {
+            Some((name, server)) => (name, Some(server)),
+            None => (text, None),
+        };
+        let server = server.map(|text| {
+            let host = text.trim_matches(['[', ']']).parse::<IpAddr>();
+            let address = text.parse().or(host.map(|host| (host, PORT).into()));
+            address
+                .map_err(|_| "invalid name server: expected an IP address, with an optional port")
+        });
+        let server = server.transpose()?;
+        query::question(name, A)?;
+        Ok(Names {
+            name: name.to_string(),
+            server,
+            unresolved: Vec::new(),
+        })
+    }
+
+    fn look_with(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
+        if let Some(server) = self.server {
+            // It may know nothing of this machine's domains, so it gets the name as written first.
+            (resolver.servers, resolver.ndots) = (vec![server], 0);
+        }
+        if !self.name.starts_with('_') {
+            let addresses = self.addresses(&resolver, &self.name)?;
+            return Ok(addresses.iter().map(ToString::to_string).collect());
+        }
+        let records = resolver.search(&self.name, &[SRV])?.into_iter();
+        let targets = records.filter_map(|record| match record {
+            // The target "." means that the service is not available.
+            Record::Service { host, port } if !host.is_empty() && port != 0 => Some((host, port)),
+            _ => None,
+        });
+        let mut targets = Vec::from_iter(targets);
+        targets.sort();
+        let (mut found, mut unresolved, mut failure) = (Vec::new(), Vec::new(), None);
+        for chunk in targets.chunks(PARALLEL_LOOKUPS) {
+            for ((host, port), result) in chunk.iter().zip(self.resolve_all(&resolver, chunk)) {
+                let addresses = result.unwrap_or_else(|why| {
+                    failure.get_or_insert(why);
+                    Vec::new()
+                });
+                if addresses.is_empty() {
+                    unresolved.push(host.clone());
+                }
+                let with_port = |address| SocketAddr::new(address, *port).to_string();
+                found.extend(addresses.into_iter().map(with_port));
+            }
+        }
+        if unresolved != self.unresolved && !unresolved.is_empty() {
+            let (name, hosts) = (&self.name, unresolved.join(", "));
+            tracing::warn!(
+                "discovery: dns:{name}: skipping SRV targets without an address: {hosts}"
+            );
+        }
+        self.unresolved = unresolved;
+        match failure {
+            Some(why) if found.is_empty() => Err(why),
+            _ => Ok(found),
+        }
+    }
+
+    fn resolve_all(
+        &self,
+        resolver: &Resolver,
+        targets: &[(String, u16)],
+    ) -> Vec<Result<Vec<IpAddr>, String>> {
+        thread::scope(|scope| {
+            let lookups = targets.iter().map(|(host, _)| {
+                let thread = thread::Builder::new().name("discovery".into());
+                thread.spawn_scoped(scope, || self.addresses(resolver, host))
+            });
+            let results = Vec::from_iter(lookups).into_iter().map(|lookup| {
+                let lookup = lookup.map_err(|error| format!("cannot spawn a thread: {error}"))?;
+                lookup.join().map_err(|_| "DNS lookup aborted")?
+            });
+            results.collect()
+        })
+    }
+
+    fn addresses(&self, resolver: &Resolver, name: &str) -> Result<Vec<IpAddr>, String> {
+        if self.server.is_none() {
+            let found = (name, 0).to_socket_addrs();
+            let found = found.map_err(|error| error.to_string())?;
+            return Ok(found.map(|address| address.ip()).collect());
+        }
+        let records = resolver.search(name, &[A, AAAA])?.into_iter();
+        let addresses = records.filter_map(|record| match record {
+            Record::Address(address) => Some(address),
+            Record::Service { .. } => None,
+        });
+        Ok(addresses.collect())
+    }
+}
+
+impl Discover for Names {
+    fn look(&mut self) -> Result<Vec<String>, String> {
+        self.look_with(Resolver::system())
+    }
+}

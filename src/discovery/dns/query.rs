@@ -1,0 +1,305 @@
+//! One DNS query to one server: the messages of RFC 1035, over UDP and TCP.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
+
+use crate::discovery::TIMEOUT;
+
+pub const A: u16 = 1;
+pub const AAAA: u16 = 28;
+pub const SRV: u16 = 33;
+
+/// Bytes of a UDP response; a longer one is fetched over TCP.
+const ANSWER_BYTES: usize = 4096;
+
+const HEADER_BYTES: usize = 12;
+const NAME_BYTES_MAX: usize = 253;
+
+/// The EDNS record at the end of a query.
+const OPT_BYTES: usize = 11;
+
+/// How long a server may take before it is asked again, or the next one.
+const TRY: Duration = Duration::from_secs(1);
+
+/// Response codes: FORMERR and NXDOMAIN.
+const FORMAT_ERROR: u8 = 1;
+const NO_NAME: u8 = 3;
+
+/// What a record says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Record {
+    Address(IpAddr),
+    /// The host ends with a dot, or is empty for the root.
+    Service {
+        host: String,
+        port: u16,
+    },
+}
+
+/// The records of one type. A name that does not exist has none.
+///
+/// # Errors
+/// The server is silent, or reports a failure.
+pub fn ask(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, String> {
+    let text = |error: io::Error| match error.kind() {
+        ErrorKind::WouldBlock => "timed out".to_string(),
+        _ => error.to_string(),
+    };
+    let mut question = question(name, kind)?;
+    let mut answer = over_udp(server, &question).map_err(text)?;
+    if answer[3] & 15 == FORMAT_ERROR {
+        // A server without EDNS (RFC 6891, 7).
+        question.truncate(question.len() - OPT_BYTES);
+        question[11] = 0;
+        answer = over_udp(server, &question).map_err(text)?;
+    }
+    let is_truncated = answer[2] & 2 != 0;
+    if is_truncated {
+        answer = over_tcp(server, &question).map_err(text)?;
+    }
+    read(&answer, &question, kind)
+}
+
+/// Returns at least a header. Datagrams that answer another query are ignored.
+fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    let own: SocketAddr = match server {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let socket = UdpSocket::bind(own)?;
+    socket.connect(server)?;
+    socket.send(question)?;
+    let (begun, mut answer) = (Instant::now(), vec![0; ANSWER_BYTES]);
+    loop {
+        let left = TRY.saturating_sub(begun.elapsed());
+        if left.is_zero() {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        socket.set_read_timeout(Some(left))?;
+        let length = socket.recv(&mut answer)?;
+        if is_response(&answer[..length], question) {
+            answer.truncate(length);
+            return Ok(answer);
+        }
+    }
+}
+
+fn over_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, TRY)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let length = (question.len() as u16).to_be_bytes();
+    stream.write_all(&[&length[..], question].concat())?;
+    let mut length = [0; 2];
+    stream.read_exact(&mut length)?;
+    let mut answer = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut answer)?;
+    Ok(answer)
+}
+
+/// A question (RFC 1035, 4.1), with an id that a stranger cannot guess.
+pub fn question(name: &str, kind: u16) -> Result<Vec<u8>, String> {
+    let id: u16 = rand::random();
+    // Recursion is desired; one question; one record more, which says how long an answer may be.
+    let mut bytes = id.to_be_bytes().to_vec();
+    bytes.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 1]);
+    let labels = name.trim_end_matches('.');
+    for label in labels.split('.') {
+        let is_label =
+            (1..64).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_graphic());
+        if !is_label || labels.len() > NAME_BYTES_MAX {
+            return Err(format!("invalid DNS name '{name}'"));
+        }
+        bytes.push(label.len() as u8);
+        bytes.extend_from_slice(label.as_bytes());
+    }
+    bytes.push(0);
+    bytes.extend(kind.to_be_bytes());
+    bytes.extend([0, 1]);
+    bytes.extend([0, 0, 41]);
+    bytes.extend((ANSWER_BYTES as u16).to_be_bytes());
+    bytes.extend([0; 6]);
+    Ok(bytes)
+}
+
+/// Whether a message has the id of the query, and repeats its question (RFC 5452, 9.1). An error may omit that.
+fn is_response(answer: &[u8], question: &[u8]) -> bool {
+    let Some((header, rest)) = answer.split_first_chunk::<HEADER_BYTES>() else {
+        return false;
+    };
+    let options_bytes = usize::from(question[11]) * OPT_BYTES;
+    let asked = &question[HEADER_BYTES..question.len() - options_bytes];
+    let repeated = rest.get(..asked.len());
+    let is_same =
+        header[4..6] == [0, 0] || repeated.is_some_and(|one| one.eq_ignore_ascii_case(asked));
+    header[..2] == question[..2] && header[2] & 0x80 != 0 && is_same
+}
+
+/// What an answer says of the kind that was asked for.
+fn read(answer: &[u8], question: &[u8], kind: u16) -> Result<Vec<Record>, String> {
+    let cut = || "truncated DNS response".to_string();
+    if !is_response(answer, question) {
+        return Err("DNS response does not match the query".into());
+    }
+    match answer.get(3).map(|code| code & 15) {
+        Some(0) => {}
+        Some(NO_NAME) => return Ok(Vec::new()),
+        code => return Err(format!("DNS query failed with rcode {}", code.unwrap_or(0))),
+    }
+    let mut reader = Reader {
+        bytes: answer,
+        at: 4,
+    };
+    let (questions, answers) = (
+        reader.number().ok_or_else(cut)?,
+        reader.number().ok_or_else(cut)?,
+    );
+    reader.at += 4;
+    for _ in 0..questions {
+        reader.name().ok_or_else(cut)?;
+        reader.at += 4;
+    }
+    let mut found = Vec::new();
+    for _ in 0..answers {
+        found.extend(reader.record(kind).ok_or_else(cut)?);
+    }
+    Ok(found)
+}
+
+struct Reader<'b> {
+    bytes: &'b [u8],
+    at: usize,
+}
+
+impl Reader<'_> {
+    fn number(&mut self) -> Option<u16> {
+        let (number, _) = self.bytes.get(self.at..)?.split_first_chunk::<2>()?;
+        self.at += 2;
+        Some(u16::from_be_bytes(*number))
+    }
+
+    /// A name, which may go on elsewhere in the answer.
+    fn name(&mut self) -> Option<String> {
+        let (mut name, mut at, mut end) = (String::new(), self.at, None);
+        // Each step leads further back, or is one of at most 127 labels.
+        for _ in 0..255 {
+            let length = usize::from(*self.bytes.get(at)?);
+            match length {
+                0 => {
+                    self.at = end.unwrap_or(at + 1);
+                    return Some(name);
+                }
+                0xC0.. => {
+                    end = end.or(Some(at + 2));
+                    at = (length & 0x3F) << 8 | usize::from(*self.bytes.get(at + 1)?);
+                }
+                1..64 => {
+                    let label = self.bytes.get(at + 1..at + 1 + length)?;
+                    name.push_str(std::str::from_utf8(label).ok()?);
+                    name.push('.');
+                    at += 1 + length;
+                }
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    /// A record; the inner `None` is one of another kind (`CNAME` on the way).
+    fn record(&mut self, wanted: u16) -> Option<Option<Record>> {
+        self.name()?;
+        let kind = self.number()?;
+        // Class and time to live.
+        self.at += 6;
+        let length = usize::from(self.number()?);
+        let (begin, data) = (self.at, self.bytes.get(self.at..self.at + length)?);
+        let record = match kind {
+            _ if kind != wanted => None,
+            A => Some(Record::Address(<[u8; 4]>::try_from(data).ok()?.into())),
+            AAAA => Some(Record::Address(<[u8; 16]>::try_from(data).ok()?.into())),
+            _ => {
+                // Priority and weight.
+                self.at += 4;
+                let (port, host) = (self.number()?, self.name()?);
+                Some(Record::Service { host, port })
+            }
+        };
+        self.at = begin + length;
+        Some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An answer with a name that goes on elsewhere, an alias on the way, and two addresses.
+    fn answer(question: &[u8]) -> Vec<u8> {
+        let mut bytes = question[..question.len() - 11].to_vec();
+        (bytes[2], bytes[3], bytes[7], bytes[11]) = (0x81, 0x80, 3, 0);
+        let alias = [&[0xC0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 4, 1, b'b', 0xC0, 14][..]].concat();
+        bytes.extend(alias);
+        for last in [1, 2] {
+            bytes.extend([0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0, 0, last]);
+        }
+        bytes
+    }
+
+    #[test]
+    fn answers_are_read_and_none_goes_in_circles() {
+        let question = question("a.example", A).unwrap();
+        let answer = answer(&question);
+        let address = |last| Record::Address([10, 0, 0, last].into());
+        assert_eq!(
+            read(&answer, &question, A),
+            Ok(vec![address(1), address(2)])
+        );
+        assert_eq!(read(&answer, &question, AAAA), Ok(vec![]));
+        for cut in 0..answer.len() {
+            assert!(read(&answer[..cut], &question, A).is_err(), "{cut}");
+        }
+        let mut circle = answer.clone();
+        (circle[12], circle[13]) = (0xC0, 12);
+        assert!(read(&circle, &question, A).is_err());
+        let mut other = answer;
+        other[0] ^= 1;
+        assert!(read(&other, &question, A).is_err());
+        let mut bytes = other;
+        for at in 0..bytes.len() {
+            for value in [0, 0x3F, 0xC0, 0xFF] {
+                let before = std::mem::replace(&mut bytes[at], value);
+                let _ = read(&bytes, &question, A);
+                bytes[at] = before;
+            }
+        }
+    }
+
+    #[test]
+    fn stray_datagrams_are_ignored_and_edns_is_optional() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let server = socket.local_addr().unwrap();
+        let mock = std::thread::spawn(move || {
+            let mut query = [0; 512];
+            let (length, client) = socket.recv_from(&mut query).unwrap();
+            let right = answer(&query[..length]);
+            let mut refusal = [0; HEADER_BYTES];
+            refusal[..4].copy_from_slice(&[query[0], query[1], 0x81, FORMAT_ERROR]);
+            socket.send_to(&refusal, client).unwrap();
+            let (shorter, client) = socket.recv_from(&mut query).unwrap();
+            assert_eq!((shorter, query[11]), (length - OPT_BYTES, 0));
+            for wrong_at in [0, HEADER_BYTES + 1] {
+                let mut stray = right.clone();
+                stray[wrong_at] ^= 1;
+                *stray.last_mut().unwrap() = 99;
+                socket.send_to(&stray, client).unwrap();
+            }
+            socket.send_to(&right, client).unwrap();
+        });
+        let address = |last| Record::Address([10, 0, 0, last].into());
+        assert_eq!(
+            ask(server, "a.example", A),
+            Ok(vec![address(1), address(2)])
+        );
+        mock.join().unwrap();
+    }
+}

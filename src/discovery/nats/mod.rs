@@ -1,0 +1,85 @@
+//! `nats://` and `tls://`: nodes that publish their addresses on a subject of a NATS server.
+//!
+//! Each node publishes its address at every poll, and reports those that it has received lately.
+//!
+//! Invariants
+//! - With `tls://`, nothing is sent in plain text. With `nats://`, TLS is used if the server requires it.
+//! - No error quotes the URL.
+//!
+//! Not done here: NKey and JWT authentication, and failover to the `connect_urls` of a NATS cluster. Several
+//! servers can be given as several sources.
+
+mod connection;
+#[cfg(test)]
+mod tests;
+mod url;
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use crate::address::NodeAddress;
+
+use super::{ADDRESSES_MAX, Discover};
+use connection::Connection;
+use url::Url;
+
+/// How long an address counts after its last message.
+const HEARD_FOR: Duration = Duration::from_secs(30);
+
+pub struct Subject {
+    url: Url,
+    own: String,
+    connection: Option<Connection>,
+    heard: BTreeMap<String, Instant>,
+}
+
+impl Subject {
+    /// # Errors
+    /// What is wrong with the URL.
+    pub fn new(url: &str, own: &NodeAddress) -> Result<Subject, String> {
+        Ok(Subject {
+            url: Url::parse(url)?,
+            own: own.to_string(),
+            connection: None,
+            heard: BTreeMap::new(),
+        })
+    }
+
+    fn connect(&self) -> io::Result<Connection> {
+        let mut rejection = ErrorKind::PermissionDenied.into();
+        for login in &self.url.logins {
+            match Connection::open(&self.url, login) {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => rejection = error,
+                other => return other,
+            }
+        }
+        Err(rejection)
+    }
+
+    fn poll(&mut self) -> io::Result<()> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect()?,
+        };
+        let heard = &mut self.heard;
+        connection.publish(&self.url.subject, &self.own, &mut |message| {
+            if let Ok(address) = str::from_utf8(message)
+                && address.parse::<NodeAddress>().is_ok()
+                && (heard.len() < ADDRESSES_MAX || heard.contains_key(address))
+            {
+                heard.insert(address.to_string(), Instant::now());
+            }
+        })?;
+        self.connection = Some(connection);
+        Ok(())
+    }
+}
+
+impl Discover for Subject {
+    fn look(&mut self) -> Result<Vec<String>, String> {
+        self.poll().map_err(|error| error.to_string())?;
+        self.heard.retain(|_, heard| heard.elapsed() < HEARD_FOR);
+        Ok(self.heard.keys().cloned().collect())
+    }
+}

@@ -1,0 +1,157 @@
+//! No secret reaches the log at its most verbose level, a status reply or an error.
+//!
+//! `src/config/redact_tests.rs` does the same for every line of a configuration file, without a process.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::process::Command;
+
+use quorate::config::is_secret;
+
+use crate::http::Client;
+use crate::kit::{Node, eventually, free_port, ok, program, run_to_end, shown};
+
+/// Part of every secret here.
+const SECRET: &str = "s3cret";
+
+const S3_ERROR: &str = "<Error><Code>ExpiredToken</Code><Message>The token has expired.</Message>\
+                        <Token-0>s3cret-session</Token-0></Error>";
+
+/// An S3 endpoint that refuses one request, and repeats the session token as AWS does.
+fn refusing_store() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut lines = BufReader::new(&stream).lines();
+        lines.find(|line| line.as_ref().unwrap().is_empty());
+        let length = S3_ERROR.len();
+        let head = format!("HTTP/1.1 400 Bad Request\r\nContent-Length: {length}\r\n\r\n");
+        stream.write_all((head + S3_ERROR).as_bytes()).unwrap();
+    });
+    port
+}
+
+fn expect_no_secret(text: &str) {
+    let leaks = Vec::from_iter(text.lines().filter(|line| line.contains(SECRET)));
+    assert!(leaks.is_empty(), "{leaks:#?}");
+}
+
+#[test]
+fn a_running_node_shows_no_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let (closed, http) = (free_port(), free_port());
+    let settings = format!(
+        "loglevel debug\ncores 1\nslowlog-log-slower-than 0\nslowlog-max-len 1000\nhttp-port {http}\n\
+         requirepass s3cret\nuser alice on >s3cret-alice\ncluster-secret s3cret-1\ncluster-secret-old s3cret-2\n\
+         masterauth s3cret-3\ntls-key-file-pass s3cret-4\nbackup-dir s3://bucket/folder\nexpect 1\n\
+         discover nats://me:s3cret%40@127.0.0.1:{closed}/a nats://s3cret@127.0.0.1:{closed}/b \
+         tls://127.0.0.1:{closed}/c?key-pass=s3cret \"exec:/nowhere --token s3cret\"\n"
+    );
+    let file = folder.path().join("quorate.conf");
+    std::fs::write(&file, settings).unwrap();
+    let endpoint = format!("http://me:s3cret@127.0.0.1:{}", refusing_store());
+    let args = ["--include", file.to_str().unwrap()];
+    let mut node = Node::start_prepared(program(), &folder.path().join("data"), &args, |command| {
+        command.env_clear().envs([
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "s3cret-key"),
+            ("AWS_SESSION_TOKEN", "s3cret-session"),
+        ]);
+    });
+    let mut connection = node.connect();
+    eventually("the node takes writes", || {
+        connection.ask("AUTH s3cret") == ok() && connection.ask("FLUSHALL") == ok()
+    });
+    let mut output = shown(&connection.ask("AUTH alice s3cret-wrong"));
+    let settings = connection.ask("CONFIG GET *");
+    output += &shown(&settings);
+    let names = settings
+        .elements()
+        .iter()
+        .step_by(2)
+        .map(|name| name.text());
+    let names = Vec::from_iter(names.filter(|name| is_secret(name.as_bytes())));
+    assert!(names.contains(&"discover".into()) && names.contains(&"masterauth".into()));
+    for name in names {
+        output += &shown(&connection.ask(&format!("CONFIG SET {name} x://me:s3cret@host/a")));
+    }
+    assert_eq!(connection.ask("CONFIG SET requirepass s3cret"), ok());
+    assert_eq!(connection.ask("ACL SETUSER bob on >s3cret-bob"), ok());
+    assert_eq!(
+        connection.ask(&format!("REPLICAOF 127.0.0.1 {closed}")),
+        ok()
+    );
+    for line in [
+        format!("discovery failed: nats://(redacted)@127.0.0.1:{closed}/b"),
+        "discovery failed: exec:/nowhere (redacted)".into(),
+        "The token has expired.".into(),
+        format!("replication from 127.0.0.1:{closed} failed"),
+    ] {
+        eventually(&line, || node.output().contains(&line));
+    }
+    for line in [
+        "INFO everything",
+        "CONFIG GET *",
+        "SLOWLOG GET -1",
+        "ACL LOG",
+        "ACL LIST",
+        "CLIENT LIST",
+        "RAFT PEERS",
+    ] {
+        let reply = connection.ask(line);
+        assert!(!reply.is_error(""), "{line}: {reply:?}");
+        output += &format!("\n{}", shown(&reply));
+    }
+    let client = Client::at(http).with("Authorization", "Bearer s3cret");
+    for path in ["/metrics", "/healthz", "/readyz", "/"] {
+        let answer = client.ask(&format!("GET {path}"));
+        assert_eq!(answer.status, 200, "{path}");
+        output += &answer.text();
+    }
+    expect_no_secret(&output);
+    expect_no_secret(&node.stop());
+}
+
+#[test]
+fn an_invalid_discovery_source_is_not_quoted() {
+    for source in [
+        "nats://me:s3cret@127.0.0.1",
+        "nats://me:s3cret s3cret@127.0.0.1/a",
+        "natss://s3cret@127.0.0.1/a",
+        "dns:me:s3cret@s3cret",
+        "kubernetes://s3cret@127.0.0.1",
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let args = ["--cores", "1", "--expect", "1", "--discover", source];
+        let ended = run_to_end(folder.path(), free_port(), &args);
+        assert!(
+            ended.output.contains("invalid discover source 1: "),
+            "{}",
+            ended.output
+        );
+        expect_no_secret(&ended.output);
+    }
+}
+
+#[test]
+fn a_tool_does_not_quote_a_url() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = format!("127.0.0.1:{}", free_port());
+    for (server, location) in [
+        (format!("redis://me:s3cret@{at}"), "."),
+        (format!("redis://me:s3cret@{at}/0?password=s3cret"), "."),
+        (format!("redis+tls://:s3cret@{at}/0"), "."),
+        (format!("me:s3cret@{at}"), "."),
+        (at.clone(), "s3://id:s3cret@bucket/folder"),
+    ] {
+        let mut command = Command::new(program());
+        command.args(["backup", "--from", &server, location]);
+        let output = command.current_dir(folder.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{server}");
+        expect_no_secret(&String::from_utf8_lossy(
+            &[output.stdout, output.stderr].concat(),
+        ));
+    }
+}
