@@ -33,6 +33,7 @@ mod console;
 mod health;
 mod json;
 mod limits;
+mod listening;
 mod query;
 mod routes;
 mod server;

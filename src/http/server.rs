@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -30,6 +30,7 @@ use crate::tls::Settings;
 use super::auth::Visitor;
 use super::connections::{ConnectionTable, Place};
 use super::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADER_S, HTTP_SILENCE_S};
+use super::listening::listen;
 use super::routes::answer;
 use super::site::{Site, names_of};
 
@@ -57,30 +58,8 @@ impl Server {
             true => Some(Certificate::read(config).map_err(Fatal::Setup)?),
             false => None,
         };
-        let mut listeners = Vec::new();
-        for host in config.http_bind() {
-            let name = match &host[..] {
-                "*" => "0.0.0.0",
-                "::*" => "::",
-                host => host,
-            };
-            let wrong = |error: io::Error| {
-                let more = match error.kind() {
-                    io::ErrorKind::AddrInUse => ": give another --http-port",
-                    _ => advice(&error),
-                };
-                Fatal::Setup(format!(
-                    "cannot listen for HTTP on {host}, port {port}: {error}{more}"
-                ))
-            };
-            let mut addresses = (name, port).to_socket_addrs().map_err(wrong)?;
-            let address = addresses
-                .next()
-                .ok_or(io::ErrorKind::AddrNotAvailable.into());
-            listeners.push(address.and_then(TcpListener::bind).map_err(wrong)?);
-        }
         Ok(Some(Server {
-            listeners,
+            listeners: listen(config.http_bind(), port)?,
             certificate,
             names: names_of(config),
         }))

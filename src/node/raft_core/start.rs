@@ -330,6 +330,7 @@ pub(super) async fn listen(
     let transport = Transport::listen(TransportOptions {
         node_id,
         bind: bind.to_string(),
+        is_dual_stack: config.binds_both_wildcards(),
         peer_port: config.peer_port().unwrap_or_default(),
         is_alone: Beginning::of(config) == Beginning::Alone,
         admission: admission(config),

@@ -67,6 +67,7 @@ pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportO
     TransportOptions {
         node_id,
         bind: "127.0.0.1".to_string(),
+        is_dual_stack: false,
         peer_port: 0,
         is_alone: false,
         admission: Admission {

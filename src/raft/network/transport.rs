@@ -45,6 +45,8 @@ pub struct TransportOptions {
     pub node_id: u64,
     /// The host, a name or an address, at which peers reach this node.
     pub bind: String,
+    /// Where `bind` is a wildcard, also listen on that of the other IP version, if this machine has it.
+    pub is_dual_stack: bool,
     /// 0: any free one ([`Transport::peer_port`] tells).
     pub peer_port: u16,
     /// Whether no other node is expected: then it listens on loopback only, until others may be taken
@@ -71,6 +73,8 @@ pub(super) struct Shared {
     listeners: RefCell<Vec<Listener>>,
     /// Where it is to listen in the end.
     address: SocketAddr,
+    /// The wildcard of the other IP version, until it was tried.
+    second_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub serving: RefCell<Option<Serving>>,
     /// When each node last asked something of this one ([`PeerHandler::call`]).
@@ -125,10 +129,11 @@ impl Transport {
         let nowhere = || std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
         let address = found.first().ok_or_else(nowhere).map_err(setup)?;
         let door = Door::new(options.admission, tls.is_some());
-        let loopback = match address.ip() {
-            IpAddr::V4(_) => IpAddr::from(Ipv4Addr::LOCALHOST),
-            IpAddr::V6(_) => IpAddr::from(Ipv6Addr::LOCALHOST),
+        let (loopback, other): (IpAddr, IpAddr) = match address.ip() {
+            IpAddr::V4(_) => (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::UNSPECIFIED.into()),
+            IpAddr::V6(_) => (Ipv6Addr::LOCALHOST.into(), Ipv4Addr::UNSPECIFIED.into()),
         };
+        let has_second = options.is_dual_stack && address.ip().is_unspecified();
         let is_closed = options.is_alone && !door.is_open() && !address.ip().is_loopback();
         let first = match is_closed {
             true => loopback,
@@ -158,6 +163,7 @@ impl Transport {
             }),
             listeners: RefCell::new(vec![listener.clone()]),
             address: SocketAddr::new(address.ip(), peer_port),
+            second_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
             serving: RefCell::default(),
             asked: RefCell::default(),
@@ -170,6 +176,9 @@ impl Transport {
             stopped: RefCell::new(None),
         }));
         crate::rt::spawn(super::serving::accept(transport.0.clone(), listener));
+        if !is_closed {
+            transport.0.open_second();
+        }
         crate::rt::spawn(look_after(transport.0.clone()));
         crate::rt::spawn(super::warm::keep(transport.0.clone()));
         if let Some(heartbeat) = options.shared_core {
@@ -363,8 +372,24 @@ impl Shared {
         followers.collect()
     }
 
+    /// Listens on the other IP version too, if that is wanted.
+    fn open_second(self: &Rc<Self>) {
+        let Some(address) = self.second_address.take().filter(|_| !self.is_stopping()) else {
+            return;
+        };
+        match Listener::share(address) {
+            Ok(listener) => {
+                self.listeners.borrow_mut().push(listener.clone());
+                crate::rt::spawn(super::serving::accept(self.clone(), listener));
+            }
+            Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {}
+            Err(error) => tracing::error!("cannot listen for peers at {address}: {error}"),
+        }
+    }
+
     /// Listens at the node's own address, where it did so on loopback only.
     fn open(self: &Rc<Self>) {
+        self.open_second();
         let address = self.address;
         let mut listeners = self.listeners.borrow_mut();
         let is_there = |listener: &Listener| listener.address().is_ok_and(|at| at == address);

@@ -72,6 +72,7 @@ impl Cluster {
         let transport = Transport::listen(TransportOptions {
             node_id: id,
             bind: "127.0.0.1".to_string(),
+            is_dual_stack: false,
             peer_port: peer_port.parse().expect("a port"),
             is_alone: false,
             admission: Admission::default(),

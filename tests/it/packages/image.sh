@@ -22,6 +22,10 @@ until [ "$(redis-cli -p "$port" PING 2>/dev/null)" = PONG ]; do
     kill -0 "$running" || { cat "$store/said" >&2; exit 1; }
     sleep 0.1
 done
+if grep -qs '^0\{31\}1 ' /proc/net/if_inet6; then
+    [ "$(redis-cli -h ::1 -p "$port" PING)" = PONG ]
+    curl -fsS --noproxy '*' "http://[::1]:$((port + 1))/healthz" >/dev/null
+fi
 id=$(redis-cli -p "$port" INFO server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')
 user=$(stat -c %u "/proc/$id")
 redis-cli -p "$port" SHUTDOWN
