@@ -72,7 +72,10 @@ impl BackupScheduler {
     /// `None`: no backups are made.
     pub fn info(&self) -> Option<BackupInfo> {
         let state = self.state.lock();
-        state.plan.as_ref().map(|_| state.info.clone())
+        state.plan.as_ref().map(|plan| BackupInfo {
+            every_s: plan.every_s,
+            ..state.info.clone()
+        })
     }
 
     /// The node has stopped.

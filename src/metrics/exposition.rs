@@ -2,7 +2,10 @@
 //! dashboards and alerts made for Redis work unchanged. What only this server has begins with `quorate_`, where
 //! etcd has the same with etcd's words.
 
+use std::ffi::CString;
 use std::fmt::{Display, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use super::histogram::Histogram;
 use super::snapshot::{Fields, Snapshot};
@@ -73,6 +76,7 @@ const PLAIN: &[Plain] = &[
 #[rustfmt::skip]
 const RAFT: &[Plain] = &[
     ("has_leader", GAUGE, "Whether a leader is known and reachable.", |one| flag(!text(&one.raft, "raft_leader_address").is_empty())),
+    ("has_quorum", GAUGE, "Whether this node knows a leader that can commit writes.", |one| flag(one.has_quorum)),
     ("is_leader", GAUGE, "Whether this node is the leader.", |one| flag(text(&one.raft, "raft_role") == "leader")),
     ("leader_changes_seen_total", COUNTER, "Leader changes seen by this node.", |one| number(&one.raft, "raft_leader_changes")),
     ("proposals_committed_total", COUNTER, "Committed log entries.", |one| number(&one.raft, "raft_committed_index")),
@@ -121,6 +125,8 @@ pub fn exposition(snapshot: &Snapshot) -> String {
     }
     instance(&mut page, snapshot);
     source(&mut page, &snapshot.replication);
+    members(&mut page, &snapshot.raft);
+    disk(&mut page, snapshot);
     backups(&mut page, snapshot);
     by_command(&mut page, snapshot);
     by_database(&mut page, snapshot);
@@ -229,6 +235,94 @@ fn source(page: &mut Page, replication: &Fields) {
     }
 }
 
+/// The progress of the other members, which only the leader knows.
+fn members(page: &mut Page, raft: &Fields) {
+    let is_leader = text(raft, "raft_role") == "leader";
+    let lines = raft
+        .iter()
+        .filter(|(name, _)| name.starts_with("raft_member"));
+    let others: Vec<Fields> = lines
+        .map(|(_, line)| {
+            let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
+            Fields::from_iter(pairs.map(|(name, value)| (name.into(), value.into())))
+        })
+        .filter(|member| is_leader && text(member, "id") != text(raft, "raft_node_id"))
+        .collect();
+    let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Fields) -> f64| {
+        let name = format!("quorate_raft_member_{name}");
+        page.family(&name, GAUGE, help);
+        for member in &others {
+            let labels = [
+                ("id", text(member, "id")),
+                ("member", text(member, "address")),
+            ];
+            page.value(&name, &labels, value(member));
+        }
+    };
+    let matched = |member: &Fields| number(member, "matched_index").max(0.0);
+    let lag = |member: &Fields| (number(raft, "raft_last_index") - matched(member)).max(0.0);
+    let reachable = |member: &Fields| number(member, "reachable");
+    gauge(
+        "reachable",
+        "Whether the leader reaches a member.",
+        &reachable,
+    );
+    gauge(
+        "matched_index",
+        "The last log index that a member has.",
+        &matched,
+    );
+    gauge(
+        "lag_entries",
+        "Log entries of the leader that a member lacks.",
+        &lag,
+    );
+}
+
+fn disk(page: &mut Page, snapshot: &Snapshot) {
+    let mut gauge = |name: &str, help: &str, value: u64| {
+        let name = format!("quorate_disk_{name}");
+        page.family(&name, GAUGE, help);
+        page.value(&name, &[], value);
+    };
+    let persistence = &snapshot.persistence;
+    let is_writable = persistence.log_failure.is_none();
+    gauge(
+        "writable",
+        "0 while the disk is full, or after an I/O error of the log.",
+        is_writable.into(),
+    );
+    gauge(
+        "stalled",
+        "Whether writes to the log have stalled.",
+        persistence.is_disk_stalled.into(),
+    );
+    if let Some((available, size)) = disk_bytes(&snapshot.server.dir) {
+        gauge(
+            "available_bytes",
+            "Free space for the data directory.",
+            available,
+        );
+        gauge(
+            "size_bytes",
+            "Size of the data directory's file system.",
+            size,
+        );
+    }
+}
+
+/// The available and total bytes of a file system. Not in the snapshot, so that a plain `INFO` does not ask for it.
+fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    // SAFETY: zeros are a value of it, and both pointers are to what outlives the call.
+    let (result, found) = unsafe {
+        let mut found: libc::statvfs = std::mem::zeroed();
+        (libc::statvfs(path.as_ptr(), &mut found), found)
+    };
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    (result == 0).then(|| (bytes(found.f_bavail), bytes(found.f_blocks)))
+}
+
 /// Only with `backup-dir`. Without any backup the timestamp is 0 and the age counts from then, so an alert fires.
 fn backups(page: &mut Page, snapshot: &Snapshot) {
     let Some(backup) = &snapshot.persistence.backup else {
@@ -239,6 +333,7 @@ fn backups(page: &mut Page, snapshot: &Snapshot) {
     let gauges = [
         ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir; 0: none.", backup.last_ms / 1000),
         ("last_age_seconds", "Age of the newest backup in seconds.", age_ms / 1000),
+        ("interval_seconds", "The backup-every setting.", backup.every_s),
         ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
         ("last_status", "0 while this node fails to write or list backups, else 1.", backup.trouble.is_none().into()),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),

@@ -1,5 +1,7 @@
 //! What `INFO` shows, as plain data. The node fills it.
 
+use std::path::PathBuf;
+
 use super::commands::CommandStats;
 use super::counters::{Counters, ErrorCounts};
 use super::events::LatencyEvents;
@@ -52,6 +54,8 @@ pub struct ServerInfo {
     pub executable: String,
     /// Empty when there is none.
     pub config_file: String,
+    /// The data directory.
+    pub dir: PathBuf,
     /// As `uname`: system, release, machine.
     pub os: String,
     /// The I/O backend in use: as `io-backend` names it, and as the kernel does.
@@ -152,6 +156,8 @@ pub struct PersistenceInfo {
     pub log_backend: &'static str,
     /// Why the log cannot be written, when it cannot.
     pub log_failure: Option<String>,
+    /// No pending write of the log has completed for some seconds.
+    pub is_disk_stalled: bool,
     /// Where backups are made on a schedule.
     pub backup: Option<BackupInfo>,
 }
@@ -164,6 +170,8 @@ pub struct BackupInfo {
     /// When the newest one in `backup-dir` was made, by any node, Unix ms; 0: none is known.
     pub last_ms: u64,
     pub last_bytes: u64,
+    /// `backup-every`.
+    pub every_s: u64,
     /// What is in the way of the next one, or of removing older ones.
     pub trouble: Option<String>,
 }

@@ -324,6 +324,7 @@ impl Raft {
             log_recent_bytes: self.log.recent_bytes() as u64,
             log_backend: self.backend,
             log_failure: self.group.failure().or_else(|| self.log.lacks_room()),
+            is_disk_stalled: self.group.is_disk_stalled(),
             backup: None,
         }
     }

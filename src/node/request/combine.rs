@@ -295,6 +295,7 @@ impl Engine {
                 .file()
                 .map(|path| path.display().to_string())
                 .unwrap_or_default(),
+            dir: self.config.dir().into(),
             os: std::fs::read_to_string("/proc/sys/kernel/osrelease")
                 .map(|release| format!("Linux {} {}", release.trim(), std::env::consts::ARCH))
                 .unwrap_or_default(),
