@@ -16,6 +16,12 @@ cp "$3" "$2/root/unit.py"
 rm -rf "$2/root/run/systemd/system"
 chroot "$2/root" dpkg -i /package.deb
 python=$(python3 -c 'import sys; print(sys.executable)')
-chroot "$2/root" "$python" /unit.py
+chroot "$2/root" unshare --mount "$python" /unit.py
+# The script of an upgrade keeps the rewritten file, and the server's access to it.
+chroot "$2/root" env DPKG_MAINTSCRIPT_PACKAGE=quorate /var/lib/dpkg/info/quorate.postinst configure 0
+grep -q '^timeout 7$' "$2/root/etc/quorate/quorate.conf"
+[ "$(chroot "$2/root" stat -c %G:%a /etc/quorate /etc/quorate/quorate.conf | xargs)" = "quorate:775 quorate:640" ]
 chroot "$2/root" dpkg --purge quorate
 [ ! -e "$2/root/var/lib/quorate" ]
+[ ! -e "$2/root/etc/quorate" ]
+[ -z "$(chroot "$2/root" dpkg-statoverride --list '/etc/quorate*')" ]

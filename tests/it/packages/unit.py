@@ -21,6 +21,12 @@ notices.bind("/run/notify")
 os.chmod("/run/notify", 0o777)
 notices.settimeout(60)
 
+# In a mount namespace of this script: everything is read-only but what the unit names.
+assert unit["ProtectSystem"] == "strict", unit
+for path in [f"/var/lib/{unit['StateDirectory']}", *unit.get("ReadWritePaths", "").split()]:
+    subprocess.run(["mount", "--bind", path.lstrip("-"), path.lstrip("-")], check=True)
+subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
+assert not os.access("/etc", os.W_OK)
 
 wanted = {resource.RLIMIT_NOFILE: int(unit["LimitNOFILE"]), resource.RLIMIT_MEMLOCK: int(unit["LimitMEMLOCK"].rstrip("M")) << 20}
 for kind, limit in wanted.items():
@@ -53,6 +59,15 @@ request = urllib.request.Request(
 )
 with urllib.request.urlopen(request) as answer:
     assert json.load(answer) == {"result": "hello"}
+
+# The second time, the file is the server's own.
+for seconds in ("6", "7"):
+    assert cli("CONFIG", "SET", "timeout", seconds) == "OK"
+    assert (reply := cli("CONFIG", "REWRITE")) == "OK", reply
+    assert f"\ntimeout {seconds}\n" in open("/etc/quorate/quorate.conf").read()
+    found = os.stat("/etc/quorate/quorate.conf")
+    assert (found.st_gid, found.st_mode & 0o777) == (user.pw_gid, 0o640), found
+assert os.listdir("/etc/quorate") == ["quorate.conf"]
 
 server.send_signal(signal.SIGHUP)
 server.send_signal(signal.SIGTERM)
