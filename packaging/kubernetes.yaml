@@ -2,9 +2,8 @@
 # file with two lines, `cluster-secret ..` and `requirepass ..`:
 #   kubectl create secret generic quorate --from-file=quorate.conf
 #
-# Prometheus scrapes /metrics on the port `http`, as a user with a password: see docs/operations.md.
-#
-# io_uring has to be allowed: by a seccomp profile of your own that allows io_uring_*, or by Unconfined as here.
+# Prometheus scrapes /metrics through `quorate-nodes`, as a user with a password: see docs/operations.md.
+# Before you apply this to a running cluster, see "Kubernetes" in docs/install.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,19 +11,37 @@ metadata:
   labels: {app: quorate}
 spec:
   clusterIP: None
-  # Discovery must work before the pods are ready.
+  ipFamilyPolicy: PreferDualStack
+  # Discovery and scraping must work while the pods are not ready.
   publishNotReadyAddresses: true
   selector: {app: quorate}
   ports:
     - {name: redis, port: 6379}
     - {name: peers, port: 16379}
+    - {name: http, port: 8379}
 ---
+# For most clients: the nodes that have a quorum.
 apiVersion: v1
 kind: Service
 metadata:
   name: quorate
   labels: {app: quorate}
 spec:
+  ipFamilyPolicy: PreferDualStack
+  selector: {app: quorate}
+  ports:
+    - {name: redis, port: 6379}
+    - {name: http, port: 8379}
+---
+# For stale reads and eventual databases, which need no quorum: every node, ready or not.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-any
+  labels: {app: quorate}
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
   selector: {app: quorate}
   ports:
     - {name: redis, port: 6379}
@@ -48,6 +65,8 @@ spec:
   serviceName: quorate-nodes
   replicas: 3
   podManagementPolicy: Parallel
+  # A pod is ready before it has copied the eventual databases. A rolling update leaves it this long for that.
+  minReadySeconds: 30
   selector:
     matchLabels: {app: quorate}
   template:
@@ -60,7 +79,7 @@ spec:
         runAsUser: 999
         runAsGroup: 999
         fsGroup: 999
-        seccompProfile: {type: Unconfined}
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -75,12 +94,15 @@ spec:
           args:
             - --dir
             - /var/lib/quorate
+            # IPv4, and IPv6 where the host has it.
             - --bind
             - "*"
+            - "-::*"
             - --port
             - "6379"
+            # Redirects and Sentinel replies name this. It resolves in every namespace, under any cluster domain.
             - --announce-address
-            - $(NAME).quorate-nodes:6379
+            - $(NAME).quorate-nodes.$(NAMESPACE).svc:6379
             - --discover
             - dns:quorate-nodes
             - --expect
@@ -89,9 +111,19 @@ spec:
             - "8379"
             - --http-bind
             - "*"
+            - "-::*"
+            # Of the memory limit below. The rest is for fragmentation, scripts and the page cache.
+            - --maxmemory
+            - 70%
+          # The CPU limit sets the number of cores: with two CPUs there is one, beside the background threads.
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {cpu: "2", memory: 2Gi}
           env:
             - name: NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: peers, containerPort: 16379}

@@ -1,14 +1,53 @@
-"""Whether the StatefulSet fits the server. Arguments: the manifest, and what `quorate --help` says."""
+"""Checks the manifest, the only argument. Prints the server's arguments and probe paths as JSON."""
 
+import json
 import sys
 
 import yaml
 
-manifest, settings = sys.argv[1:]
-documents = {one["kind"]: one for one in yaml.safe_load_all(open(manifest))}
-container = documents["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]
-known = settings.split()
-options = [word[2:] for word in container["args"] if word.startswith("--")]
-assert options and all(option in known or f"--{option}" in known for option in options), options
-for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-    print(container[probe]["httpGet"]["path"])
+documents = {(one["kind"], one["metadata"]["name"]): one["spec"] for one in yaml.safe_load_all(open(sys.argv[1]))}
+nodes = documents["StatefulSet", "quorate"]
+pod = nodes["template"]["spec"]
+(container,) = pod["containers"]
+
+# `kubectl apply` cannot change the other fields in a running cluster.
+mutable = ("replicas", "template", "minReadySeconds")
+claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+assert {name: value for name, value in nodes.items() if name not in mutable} == {
+    "serviceName": "quorate-nodes",
+    "podManagementPolicy": "Parallel",
+    "selector": {"matchLabels": {"app": "quorate"}},
+    "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+}
+
+# The `restricted` Pod Security Standard.
+assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+assert pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] != 0
+assert container["securityContext"] == {
+    "allowPrivilegeEscalation": False,
+    "readOnlyRootFilesystem": True,
+    "capabilities": {"drop": ["ALL"]},
+}
+assert not any(name.startswith("host") for one in [pod, *container["ports"]] for name in one)
+assert all(set(volume) == {"name", "secret"} for volume in pod["volumes"])
+
+# A percentage in maxmemory is of the limit, so all of that has to be reserved.
+requests, limits = container["resources"]["requests"], container["resources"]["limits"]
+assert requests["memory"] == limits["memory"] and "cpu" in requests and "cpu" in limits
+
+ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+services = {name: spec for (kind, name), spec in documents.items() if kind == "Service"}
+for service in services.values():
+    assert service["selector"] == nodes["template"]["metadata"]["labels"]
+    assert service["ipFamilyPolicy"] == "PreferDualStack"
+    assert all(ports[port["name"]] == port["port"] for port in service["ports"])
+assert {name: (one.get("clusterIP"), one.get("publishNotReadyAddresses")) for name, one in services.items()} == {
+    "quorate": (None, None),
+    "quorate-any": (None, True),
+    "quorate-nodes": ("None", True),
+}
+
+fields = {one["name"]: one["valueFrom"]["fieldRef"]["fieldPath"] for one in container["env"]}
+assert fields == {"NAME": "metadata.name", "NAMESPACE": "metadata.namespace"}
+probes = [container[probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe", "readinessProbe")]
+print(json.dumps({"args": container["args"], "probes": probes}))

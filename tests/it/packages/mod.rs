@@ -1,5 +1,8 @@
 //! What is made for people who install it: a Debian package, a container image, a manifest for Kubernetes, a board
-//! for Grafana.
+//! for Grafana, and alerting rules for Prometheus.
+
+mod alerts;
+mod kubernetes;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -81,9 +84,9 @@ fn the_image_runs_without_rights() {
     assert!(output.ends_with("user 999 serves\n"), "{output}");
 }
 
-/// Every metric that the board shows is there, and so is every path and setting of the manifest.
+/// Every metric that the board shows is there.
 #[test]
-fn the_board_and_the_manifest_fit_the_server() {
+fn the_board_fits_the_server() {
     let (_server, client) = http::start(&[]);
     let metrics = client.ask("GET /metrics").text();
     let there: BTreeSet<&str> = metrics
@@ -109,20 +112,4 @@ fn the_board_and_the_manifest_fit_the_server() {
         }
     }
     assert!(shown > 15);
-
-    let help = Command::new(program()).arg("--help").output().unwrap();
-    let manifest = root()
-        .join("packaging/kubernetes.yaml")
-        .display()
-        .to_string();
-    let script = root()
-        .join("tests/it/packages/manifest.py")
-        .display()
-        .to_string();
-    let args = [script, manifest, String::from_utf8(help.stdout).unwrap()];
-    let paths = run(Path::new("python3"), &args, None);
-    assert_eq!(paths.lines().count(), 3);
-    for path in paths.lines() {
-        assert_eq!(client.ask(&format!("GET {path}")).status, 200, "{path}");
-    }
 }
