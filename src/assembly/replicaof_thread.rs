@@ -112,6 +112,10 @@ impl Cluster for ReplicaofThread {
     }
 
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
+        // Connecting would quote it, with any password in it.
+        if crate::config::redact(&source.host) != source.host {
+            return Err("REPLICAOF takes a host, not a URL; set masterauth for a password".into());
+        }
         let config = self.replicaof.state.lock().config.clone();
         let (user, password) = config.source_login();
         let mut endpoint = Endpoint {

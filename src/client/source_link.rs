@@ -3,6 +3,7 @@
 //! While the cluster follows a source, its leader presents itself as a replica of that source. The other nodes stay
 //! replicas of the leader, as in a chain of Redis servers.
 
+use crate::config::redact;
 use crate::catalog::{Phase, Source};
 use crate::metrics::Fields;
 use crate::resp::Reply;
@@ -40,7 +41,7 @@ fn link_status(source: &Source, report: Option<&FollowReport>) -> String {
 pub fn source_fields(source: &Source, report: Option<&FollowReport>, now_ms: u64) -> Fields {
     let (mut fields, reached) = (Fields::new(), &source.reached);
     let mut add = |name: &str, value: String| fields.push((format!("quorate_source{name}"), value));
-    add("", format!("{}:{}", source.host, source.port));
+    add("", format!("{}:{}", redact(&source.host), source.port));
     add("_phase", reached.phase.name().into());
     if matches!(reached.phase, Phase::Following | Phase::Left) {
         add("_replid", reached.id.clone());
@@ -88,7 +89,7 @@ pub fn replica_fields(source: &Source, report: Option<&FollowReport>, now_ms: u6
     let is_loading = reached.phase == Phase::Loading;
     let fields = [
         ("role", "slave".into()),
-        ("master_host", source.host.clone()),
+        ("master_host", redact(&source.host).into_owned()),
         ("master_port", source.port.to_string()),
         ("master_link_status", link_status(source, report)),
         (
@@ -117,7 +118,7 @@ pub fn replica_role(source: &Source, report: Option<&FollowReport>) -> Reply<'st
     };
     Reply::Array(vec![
         Reply::bulk_owned("slave"),
-        Reply::bulk_owned(source.host.as_str()),
+        Reply::bulk_owned(&*redact(&source.host)),
         Reply::Int(source.port.into()),
         Reply::bulk_owned(state),
         Reply::Int(offset),

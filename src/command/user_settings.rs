@@ -134,7 +134,11 @@ pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<
         let mut words = line.iter().map(Vec::as_slice);
         let name = words.next().filter(|name| is_name(name));
         let name = name.ok_or("a user directive needs a user name")?;
-        let shown = String::from_utf8_lossy(name);
+        // With the name forgotten, a password stands in its place.
+        let shown = match name.first() {
+            Some(b'>' | b'<' | b'#' | b'!') => "(redacted)".into(),
+            _ => String::from_utf8_lossy(name),
+        };
         if users.iter().any(|user| user.name() == name) {
             return Err(format!("duplicate user '{shown}'"));
         }
@@ -204,6 +208,7 @@ mod tests {
             ("alice >s3cret <s3", "operation '<(redacted)': The password"),
             ("alice on s3cret", "user 'alice': Syntax error in rule 2"),
             ("alice >my s3cret", "user 'alice': Syntax error in rule 2"),
+            (">s3cret +nosuch", "user '(redacted)': Error"),
             ("alice (+get", "Unmatched parenthesis"),
         ] {
             let why = asked(&[("user", line)]).unwrap_err();

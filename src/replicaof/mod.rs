@@ -93,7 +93,7 @@ pub fn follow_sources(cluster: &impl Cluster) {
         if trouble.text != last && !is_overtaken {
             tracing::warn!(
                 "replication from {}:{} failed: {}",
-                source.host,
+                crate::config::redact(&source.host),
                 source.port,
                 trouble.text
             );
