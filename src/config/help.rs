@@ -1,61 +1,155 @@
-//! `--help` and `--version`, from the table.
+//! The server's command line as `--help`, the man page and shell completions describe it, from the table.
 
-use super::directive::{Directive, Effect};
+use super::directive::{Directive, Effect, Kind};
+use super::level::{Consistency, Durability};
 use super::startup::VERSION;
 use super::table::{DIRECTIVES, SECTIONS};
 
+pub use super::startup::Query;
+
+pub const SUMMARY: &str =
+    "a Redis-protocol server in which an acknowledged write is on a quorum's disks";
+
+pub const USAGE: &str = "\
+quorate [/path/to/quorate.conf] [-] [--directive value ..] ..
+       quorate TOOL [ARGUMENTS]";
+
+pub const NOTES: &str = "\
+The file has one `directive value ..` per line, like redis.conf; - reads more from standard input.
+* marks directives that CONFIG SET can change at runtime.
+Put secrets in the file or on standard input: `ps` shows the command line to all users.";
+
+/// Options that are no directives: short name, name and help.
+pub const FLAGS: [(Option<char>, &str, &str); 4] = [
+    (Some('h'), "--help", "Print this help"),
+    (Some('v'), "--version", "Print the version"),
+    (
+        None,
+        "--cluster-recover",
+        "After permanent loss of quorum: show this node's state",
+    ),
+    (
+        None,
+        "--yes",
+        "After --cluster-recover: force a new cluster from this node",
+    ),
+];
+
+/// Directives that the reader handles itself: name, range and help.
+const UNLISTED: [(&str, &str, &str); 2] = [
+    (
+        "include",
+        "path",
+        "Reads another file, or all that match a pattern.",
+    ),
+    (
+        "rename-command",
+        "name new-name",
+        "Renames a command; \"\" disables it.",
+    ),
+];
+
+/// The documentation of a directive.
+pub struct Entry {
+    pub name: &'static str,
+    pub section: &'static str,
+    /// What may follow the name.
+    pub range: String,
+    /// The values, if they are few.
+    pub choices: Vec<&'static str>,
+    pub is_path: bool,
+    /// `CONFIG SET` can change it.
+    pub is_live: bool,
+    pub summary: &'static str,
+    /// The summary with the default, or with why it has no effect.
+    pub description: String,
+}
+
 /// The answer to `--version`.
-pub(super) fn version() -> String {
+pub fn version() -> String {
     format!("quorate {VERSION}\n")
 }
 
-/// The answer to `--help`: how it is called, then every directive with range and default.
-pub(super) fn text() -> String {
-    let mut out = format!(
-        "quorate {VERSION}: a Redis-protocol server in which an acknowledged write is on a quorum's disks\n\n\
-         usage: quorate [/path/to/quorate.conf] [-] [--directive value ..] ..\n\
-         \x20 -               read configuration from standard input\n\
-         \x20 -h, --help      print this help\n\
-         \x20 -v, --version   print the version\n\
-         \x20 --cluster-recover\n\
-         \x20                 after permanent loss of quorum: show this node's state;\n\
-         \x20                 followed by --yes, force a new cluster from it\n\n\
-         The file has one `directive value ..` per line, like redis.conf. * marks directives that CONFIG SET \
-         can change at runtime.\n\
-         Put secrets in the file or on standard input: `ps` shows the command line to all users.\n"
-    );
-    for directive in DIRECTIVES {
-        if let Some((heading, _)) = SECTIONS
-            .iter()
-            .find(|(_, first)| Some(*first) == directive.id)
-        {
-            out.push_str(&format!("\n{heading}\n"));
-        }
-        out.push_str(&entry(directive));
+/// The answer to `--help`: the usage, the lines of `tools`, then every directive with range and default.
+pub fn text(tools: &str) -> String {
+    let mut out = format!("quorate {VERSION}: {SUMMARY}\n\nUsage: {USAGE}\n\n");
+    if !tools.is_empty() {
+        out += &format!("Tools (see `quorate help TOOL`)\n{tools}\n");
     }
-    out.push_str("\nOther Redis directives are accepted and have no effect.\n");
-    out
+    out += "Server\n";
+    for (short, name, help) in FLAGS {
+        let short = short.map_or(String::new(), |short| format!("-{short}, "));
+        out += &format!("  {:<19}{help}\n", short + name);
+    }
+    out += &format!("\n{NOTES}\n");
+    let mut section = "";
+    for entry in entries() {
+        if section != entry.section {
+            section = entry.section;
+            out += &format!("\n{section}\n");
+        }
+        let mark = if entry.is_live { '*' } else { ' ' };
+        let (name, range, description) = (entry.name, entry.range, entry.description);
+        out += &format!("{mark} --{name} <{range}>\n        {description}\n");
+    }
+    out + "\nOther Redis directives are accepted and have no effect.\n"
 }
 
-fn entry(directive: &Directive) -> String {
-    let Directive {
+/// Every directive, by section.
+pub fn entries() -> Vec<Entry> {
+    let (mut entries, mut section) = (Vec::new(), "");
+    for directive in DIRECTIVES {
+        let begun = SECTIONS
+            .iter()
+            .find(|(_, first)| Some(*first) == directive.id);
+        section = begun.map_or(section, |(heading, _)| heading);
+        entries.push(entry(directive, section));
+    }
+    entries.extend(UNLISTED.map(|(name, range, summary)| Entry {
         name,
-        default,
-        help,
-        ..
-    } = directive;
-    match directive.effect {
-        Effect::Only(why) | Effect::Fixed(why) => {
-            format!("  --{name} {default}\n        {help} Fixed: {why}.\n")
-        }
-        Effect::Ignored(why) => format!("  --{name}\n        {help} No effect: {why}.\n"),
-        Effect::Live | Effect::Start | Effect::Cluster | Effect::Users => {
-            let mark = match directive.effect {
-                Effect::Start => " ",
-                _ => "*",
-            };
-            let range = directive.range();
-            format!("{mark} --{name} <{range}>\n        {help} Default: {default}\n")
-        }
+        section,
+        range: range.into(),
+        choices: Vec::new(),
+        is_path: range == "path",
+        is_live: false,
+        summary,
+        description: summary.into(),
+    }));
+    entries
+}
+
+fn entry(directive: &Directive, section: &'static str) -> Entry {
+    let (name, default, help) = (directive.name, directive.default, directive.help);
+    let choices = match (directive.effect, directive.kind) {
+        (Effect::Only(_) | Effect::Fixed(_), _) => vec![default],
+        (_, Kind::Flag) => vec!["yes", "no"],
+        (_, Kind::Word(choices)) => choices.to_vec(),
+        (_, Kind::Durability) => Durability::NAMES.to_vec(),
+        (_, Kind::Consistency) => Consistency::NAMES.to_vec(),
+        _ => Vec::new(),
+    };
+    let (range, description) = match directive.effect {
+        Effect::Only(why) | Effect::Fixed(why) => (default.into(), format!("{help} Fixed: {why}.")),
+        Effect::Ignored(why) => (directive.range(), format!("{help} No effect: {why}.")),
+        _ => (directive.range(), format!("{help} Default: {default}")),
+    };
+    Entry {
+        name,
+        section,
+        range,
+        // `bounded <ms>` completes to its first word.
+        choices: choices
+            .iter()
+            .filter_map(|one| one.split(' ').next())
+            .collect(),
+        is_path: ["file", "dir", "socket"]
+            .iter()
+            .any(|end| name.ends_with(end)),
+        is_live: matches!(
+            directive.effect,
+            Effect::Live | Effect::Cluster | Effect::Users
+        ),
+        summary: help,
+        description,
     }
 }

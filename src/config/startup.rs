@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Fatal;
 
+use super::directive::is_secret;
 use super::file::{Reader, Rename};
 use super::help;
 use super::settings::Config;
@@ -28,6 +29,20 @@ pub enum Startup {
     Print(String),
 }
 
+/// What the server's arguments may ask for instead of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Query {
+    Help,
+    Version,
+}
+
+impl Query {
+    /// Reads no file. `None` also if the arguments are invalid.
+    pub fn of(args: &[String]) -> Option<Query> {
+        CommandLine::read(args).ok()?.query
+    }
+}
+
 /// The command line, read.
 #[derive(Debug, Default, PartialEq)]
 struct CommandLine {
@@ -35,7 +50,7 @@ struct CommandLine {
     stdin: bool,
     /// Name and values, in order.
     options: Vec<(String, Vec<String>)>,
-    print: Option<String>,
+    query: Option<Query>,
     recovers: bool,
     confirms: bool,
 }
@@ -54,12 +69,16 @@ impl Config {
     /// [`Fatal`] with everything that is wrong, each with its place: file and line, or the command
     /// line.
     pub fn from_args_and_rename(args: &[String], rename: Rename) -> Result<Startup, Fatal> {
-        Self::from_args_and(args, rename, || {
+        let startup = Self::from_args_and(args, rename, || {
             let mut text = String::new();
             std::io::stdin()
                 .read_to_string(&mut text)
                 .map(|_| text)
                 .map_err(|error| Fatal::io("reading the configuration from", "stdin", error))
+        });
+        startup.map_err(|error| match error {
+            Fatal::Setup(text) => Fatal::Setup(redact(&text, args)),
+            other => other,
         })
     }
 
@@ -93,8 +112,10 @@ impl Config {
         stdin: impl FnOnce() -> Result<String, Fatal>,
     ) -> Result<Startup, Fatal> {
         let line = CommandLine::read(args)?;
-        if let Some(text) = line.print {
-            return Ok(Startup::Print(text));
+        match line.query {
+            Some(Query::Help) => return Ok(Startup::Print(help::text(""))),
+            Some(Query::Version) => return Ok(Startup::Print(help::version())),
+            None => {}
         }
         let mut reader = Reader::new(rename);
         if let Some(file) = &line.file {
@@ -134,8 +155,8 @@ impl CommandLine {
             let last = at + 1 == args.len();
             match arg.as_str() {
                 "-" if at == 0 || last => line.stdin = true,
-                "-h" | "--help" if !pending => line.print = Some(help::text()),
-                "-v" | "--version" if !pending => line.print = Some(help::version()),
+                "-h" | "--help" if !pending => line.query = Some(Query::Help),
+                "-v" | "--version" if !pending => line.query = Some(Query::Version),
                 // Nothing that a file could say: it is done once.
                 "--cluster-recover" if !pending => line.recovers = true,
                 "--yes" if !pending && line.recovers => line.confirms = true,
@@ -168,7 +189,12 @@ impl CommandLine {
     fn option(&mut self, text: &str) -> Result<bool, Fatal> {
         let words = words::split(text).filter(|words| !words.is_empty());
         let Some(words) = words else {
-            let why = format!("command line: '--{text}' is not a directive");
+            // Not the rest: it may hold a secret.
+            let name = text
+                .split([' ', '\t', '=', '"', '\''])
+                .next()
+                .unwrap_or_default();
+            let why = format!("command line: '--{name}' is not a directive");
             return Err(Fatal::Setup(why));
         };
         self.options.push((words[0].clone(), words[1..].to_vec()));
@@ -179,6 +205,65 @@ impl CommandLine {
         if let Some((_, values)) = self.options.last_mut() {
             values.push(word.into());
         }
+    }
+}
+
+/// A message without the passwords that it quotes from `args`: those in URLs, and those of misplaced options.
+pub fn redact(message: &str, args: &[String]) -> String {
+    let mut message = message.to_string();
+    // A password is replaced only with its context, as it may be as short as a letter.
+    let mut hide = |before: &str, secret: &str, after: &str| {
+        for shown in [secret, words::quote(secret).trim_matches('"')] {
+            for quote in ["", "\""].iter().filter(|_| !secret.is_empty()) {
+                let quoted = format!("{before}{quote}{shown}{quote}{after}");
+                message = message.replace(&quoted, &format!("{before}***{after}"));
+            }
+        }
+    };
+    for (at, arg) in args.iter().enumerate() {
+        if let Some(password) = url_password(arg) {
+            hide("", password, "@");
+            // A path collapses repeated slashes.
+            hide(
+                "",
+                &Path::new(password)
+                    .components()
+                    .collect::<PathBuf>()
+                    .to_string_lossy(),
+                "@",
+            );
+        }
+        for name in ["pass=", "password=", "secret="] {
+            hide(
+                name,
+                arg.split_once(name).map_or("", |(_, value)| value),
+                "",
+            );
+        }
+        if let (Some(name), Some(value)) = (arg.strip_prefix("--"), args.get(at + 1))
+            && (name.ends_with("pass") || is_secret(name.as_bytes()))
+        {
+            hide(&format!("{arg} "), value, "");
+        }
+    }
+    message
+}
+
+/// The password in `[SCHEME://][USER:]PASSWORD@HOST`, even if the scheme is misspelled.
+fn url_password(arg: &str) -> Option<&str> {
+    let (head, host) = arg.rsplit_once('@')?;
+    match head.split_once(":/") {
+        Some((_, login)) => {
+            let login = login.trim_start_matches('/');
+            Some(
+                login
+                    .split_once(':')
+                    .map_or(login, |(_, password)| password),
+            )
+        }
+        // `host:port@peerport` has none.
+        None if host.split([',', ' ']).next()?.parse::<u16>().is_ok() => None,
+        None => Some(head.split_once(':')?.1),
     }
 }
 
@@ -322,6 +407,21 @@ mod tests {
             (("expect", "3"), "expect requires cluster-peers or discover"),
         ] {
             assert_eq!(read(&[pairs]).unwrap_err(), expected);
+        }
+    }
+
+    #[test]
+    fn only_passwords_are_redacted() {
+        for (line, expected) in [
+            ("redis://me:e@h:1", "redis://me:***@h:1"),
+            ("redis://p@ss@h", "redis://***@h"),
+            ("redis:/:a/b@h", "redis:/:***@h"),
+            ("me:pw@h:1", "me:***@h:1"),
+            ("redis://h?password=pw", "redis://h?password=***"),
+            ("--port --requirepass e", "--port --requirepass ***"),
+            ("a:1@2,b:1@2,c:1 /run/a@b", "a:1@2,b:1@2,c:1 /run/a@b"),
+        ] {
+            assert_eq!(redact(line, &args(line)), expected);
         }
     }
 

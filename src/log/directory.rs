@@ -85,7 +85,7 @@ pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn unusable(directory: &Path, error: io::Error) -> Fatal {
+pub(crate) fn unusable(directory: &Path, error: io::Error) -> Fatal {
     let hint = advice(&error);
     Fatal::Setup(format!(
         "cannot use the directory {} ({error}){hint}",

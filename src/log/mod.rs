@@ -301,7 +301,7 @@ pub fn open(
 
 /// Nobody reads the other backend's files: a node that began anew beside them would have lost
 /// everything.
-fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
+pub(crate) fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
     let (found, name) = match backend {
         Backend::Segment => (rows::is_in(directory), "fjall"),
         Backend::Fjall => (segment::is_in(directory), "segment"),

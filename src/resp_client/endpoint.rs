@@ -77,18 +77,37 @@ impl Endpoint {
     /// What is in the way, with the place.
     pub fn connect(&self, timeout: Duration) -> Result<RespClient, String> {
         let failed = |error: io::Error| format!("{self}: {error}");
-        let stream = self.stream().map_err(failed)?;
-        let mut remote = RespClient::new(stream);
-        remote.set_timeout(Some(timeout)).map_err(failed)?;
-        if let Some(password) = &self.password {
-            let answer = match &self.user {
-                Some(user) => remote.call(&["AUTH", user, password]),
-                None => remote.call(&["AUTH", password]),
-            };
-            let refused = |text: String| format!("{self}: authentication failed: {text}");
-            answer.map_err(failed)?.ok().map_err(refused)?;
-        }
+        let mut remote = self.open(timeout).map_err(failed)?;
+        let login = self.authenticate(&mut remote).map_err(failed)?;
+        login.map_err(|text| format!("{self}: authentication failed: {text}"))?;
         Ok(remote)
+    }
+
+    /// Connects without authenticating.
+    ///
+    /// # Errors
+    /// The connection's.
+    pub fn open(&self, timeout: Duration) -> io::Result<RespClient> {
+        let remote = RespClient::new(self.stream()?);
+        remote.set_timeout(Some(timeout))?;
+        Ok(remote)
+    }
+
+    /// Sends `AUTH`, if there is a password. The inner error is the server's refusal.
+    ///
+    /// # Errors
+    /// The connection's.
+    pub fn authenticate(&self, remote: &mut RespClient) -> io::Result<Result<(), String>> {
+        let reply = match (&self.user, &self.password) {
+            (_, None) => return Ok(Ok(())),
+            (Some(user), Some(password)) => remote.call(&["AUTH", user, password])?,
+            (None, Some(password)) => remote.call(&["AUTH", password])?,
+        };
+        Ok(reply.ok().map(drop).map_err(|mut text| {
+            // A server without `AUTH` quotes the arguments of the unknown command.
+            text.truncate(text.find(", with args").unwrap_or(text.len()));
+            text
+        }))
     }
 
     fn stream(&self) -> io::Result<Stream> {

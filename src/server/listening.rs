@@ -33,7 +33,7 @@ impl Listening {
     pub fn of(config: &Config) -> Result<Listening, Fatal> {
         let at = |port: u16| match port {
             0 => Ok(Vec::new()),
-            port => addresses(config.bind(), port),
+            port => resolve_bind(config.bind(), port, socket::probe),
         };
         let handshakes = match config.tls_port() {
             0 => None,
@@ -109,7 +109,12 @@ impl fmt::Display for Listening {
     }
 }
 
-fn addresses(bind: &[String], port: u16) -> Result<Vec<SocketAddr>, Fatal> {
+/// The addresses that `bind` names and `probe` accepts.
+pub(crate) fn resolve_bind(
+    bind: &[String],
+    port: u16,
+    probe: fn(SocketAddr) -> io::Result<()>,
+) -> Result<Vec<SocketAddr>, Fatal> {
     let mut found = Vec::new();
     for host in bind {
         // As Redis: an address behind `-` may be missing on this machine; `*` is every one.
@@ -132,7 +137,7 @@ fn addresses(bind: &[String], port: u16) -> Result<Vec<SocketAddr>, Fatal> {
             }
         };
         for address in addresses.take(1) {
-            match socket::probe(address) {
+            match probe(address) {
                 Ok(()) => found.push(address),
                 Err(error) if optional && is_missing(&error) => {}
                 Err(error) => return Err(cannot_listen(address, &error)),

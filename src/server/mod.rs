@@ -45,4 +45,5 @@ pub use handoff::HandoffQueue;
 pub use limits::Limits;
 pub use listener::Listener;
 pub use listening::Listening;
+pub(crate) use listening::resolve_bind;
 pub use service::Service;

@@ -1,46 +1,15 @@
-//! A tool's command-line arguments, with the connection options that all tools share.
+//! A tool's command line, parsed by `clap`, and the servers that it names.
 
 use std::path::Path;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, Command};
 
 use crate::resp_client::{Endpoint, Url};
 use crate::tls::{self, Shown};
 
-use super::status::ALLOW_PARTIAL;
-
-/// Connection options that take a value. Every tool has them.
-const CONNECTION: [&str; 7] = [
-    "--user",
-    "--pass",
-    "--cacert",
-    "--cacertdir",
-    "--cert",
-    "--key",
-    "--key-pass",
-];
-
-/// A tool that reads from one server and writes to another takes this as a flag. It then has every connection
-/// option a second time, with this prefix.
-const SOURCE_TLS: &str = "--source-tls";
-const SOURCE: &str = "--source-";
-
-/// Passwords in the environment. `redis-cli` reads the first.
-const PASSWORD: &str = "REDISCLI_AUTH";
-const SOURCE_PASSWORD: &str = "QUORATE_SOURCE_AUTH";
-
-/// The end of every tool's `--help`.
-const COMMON_USAGE: &str = "\
-A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).
-  --user, --pass             credentials; also REDISCLI_AUTH in the environment
-  --tls                      connect with TLS
-  --cacert, --cacertdir      CA certificates; the system's by default
-  --cert, --key, --key-pass  a client certificate
-  --allow-partial            accept omissions: name them, but exit with status 0
-
-Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
-
-const SOURCE_USAGE: &str = "\
-The source takes the connection options below as --source-user, --source-tls and so on, and its password from
-QUORATE_SOURCE_AUTH. It uses the target's certificates unless it has its own.";
+use super::options::{PASSWORD, SOURCE, SOURCE_PASSWORD};
 
 /// Words and options, in order.
 pub struct Arguments {
@@ -49,57 +18,39 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Takes the arguments apart. `flags` stand alone, behind `values` stands one. `usage` is what is shown where
-    /// somebody asks, or is wrong: what it begins with are the words that there must be.
+    /// Parses a tool's arguments. `None`: they ask for its help.
     ///
     /// # Errors
-    /// The usage, behind what is wrong.
-    pub fn read(
-        args: &[String],
-        words: usize,
-        flags: &[&str],
-        values: &[&str],
-        usage: &str,
-    ) -> Result<Arguments, String> {
-        let mut found = Arguments {
-            words: Vec::new(),
-            options: Vec::new(),
+    /// What is wrong, with the usage.
+    pub fn read(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
+        let (options, words) = separate(&command, args);
+        let line = options.iter().map(String::as_str).chain(["--"]);
+        let line = [command.get_name().to_string()]
+            .into_iter()
+            .chain(line.chain(words.iter().map(String::as_str)).map(Into::into));
+        let matches = match command.try_get_matches_from_mut(line.collect::<Vec<_>>()) {
+            Ok(matches) => matches,
+            Err(error) if error.kind() == ErrorKind::DisplayHelp => return Ok(None),
+            Err(error) => return Err(explain(error, &words)),
         };
-        let wrong = |why: &str| Err(format!("{why}\n\n{usage}"));
-        let has_source = flags.contains(&SOURCE_TLS);
-        let is_connection = |name: &str| {
-            let of_source = name.strip_prefix(SOURCE).filter(|_| has_source);
-            let bare = of_source.unwrap_or(&name[2..]);
-            CONNECTION.iter().any(|option| &option[2..] == bare)
-        };
-        let mut args = args.iter();
-        while let Some(arg) = args.next() {
-            let name = arg.as_str();
-            if ["-h", "--help"].contains(&name) {
-                println!("{usage}\n");
-                if has_source {
-                    println!("{SOURCE_USAGE}");
-                }
-                println!("{COMMON_USAGE}");
-                std::process::exit(0);
-            }
-            if !name.starts_with("--") {
-                found.words.push(arg.clone());
-            } else if flags.contains(&name) || name == "--tls" || name == ALLOW_PARTIAL {
-                found.options.push((arg.clone(), String::new()));
-            } else if values.contains(&name) || is_connection(name) {
-                let Some(value) = args.next() else {
-                    return wrong(&format!("{name} needs a value"));
-                };
-                found.options.push((arg.clone(), value.clone()));
-            } else {
-                return wrong(&format!("unknown option {name}"));
+        let mut options = Vec::new();
+        for option in command.get_arguments().filter(|arg| !arg.is_positional()) {
+            let name = option.get_id().as_str();
+            if name != "help" && matches.value_source(name) == Some(ValueSource::CommandLine) {
+                let values = matches.get_raw(name).into_iter().flatten();
+                options.extend(values.map(|value| (name.into(), value.to_string_lossy().into())));
             }
         }
-        match found.words.len() == words {
-            true => Ok(found),
-            false => wrong("wrong number of arguments"),
-        }
+        Ok(Some(Arguments { words, options }))
+    }
+
+    /// The value of an option that the definition requires.
+    ///
+    /// # Errors
+    /// It is missing.
+    pub fn required(&self, name: &str) -> Result<&str, String> {
+        self.value(name)
+            .ok_or_else(|| format!("{name} is required"))
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -181,5 +132,150 @@ impl Arguments {
         let (file, folder) = (path(trust, "cacert"), path(trust, "cacertdir"));
         endpoint.tls = Some(tls::client(file, folder, shown)?);
         Ok(endpoint)
+    }
+}
+
+/// Separates options, each joined with its value, from positional arguments. Left to itself, `clap` would take a
+/// file such as `-old.rdb` for short options, and `--` after `--pass` for the end of the options.
+fn separate(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
+    let (mut options, mut words) = (Vec::new(), Vec::new());
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let takes_value = |one: &Arg| one.get_id() == arg && one.get_action().takes_values();
+        if arg == "--" {
+            words.extend(args.by_ref().cloned());
+        } else if !arg.starts_with("--") && arg != "-h" {
+            words.push(arg.clone());
+        } else if command.get_arguments().any(takes_value)
+            && let Some(value) = args.next()
+        {
+            options.push(format!("{arg}={value}"));
+        } else {
+            options.push(arg.clone());
+        }
+    }
+    (options, words)
+}
+
+/// The message of `clap`, without the arguments that may be a misplaced password.
+fn explain(mut error: clap::Error, words: &[String]) -> String {
+    let hidden = |text: &str| ContextValue::String(text.into());
+    // This tip repeats the argument.
+    error.remove(ContextKind::Suggested);
+    match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(arg))) if words.contains(arg) => {
+            let usage = error.get(ContextKind::Usage).map(ToString::to_string);
+            return format!("too many arguments\n\n{}", usage.unwrap_or_default());
+        }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(arg))) => {
+            error.insert(ContextKind::InvalidArg, hidden(option_name(arg)));
+        }
+        (ErrorKind::TooManyValues, _) => {
+            error.insert(ContextKind::InvalidValue, hidden("***"));
+        }
+        _ => {}
+    }
+    let text = error.to_string();
+    text.trim_start_matches("error: ").trim_end().into()
+}
+
+/// An unknown option without a value that is attached to it, as in `--pass:secret` or `--passsecret`.
+fn option_name(arg: &str) -> &str {
+    let mut parts = arg.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
+    let name = parts.next().unwrap_or_default();
+    match name.split_once("pass") {
+        None | Some((_, "word" | "wd" | "phrase")) => name,
+        Some((_, rest)) => &name[..name.len() - rest.len()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::words::split;
+    use crate::tools::{TOOLS, Tool};
+
+    fn read(line: &str) -> Result<Option<Arguments>, String> {
+        let args = split(line).unwrap();
+        Arguments::read(Tool::named(&args[0]).unwrap().command(), &args[1..])
+    }
+
+    #[test]
+    fn definitions_are_consistent() {
+        TOOLS.iter().for_each(|tool| tool.command().debug_assert());
+    }
+
+    #[test]
+    fn a_value_is_the_next_argument_whatever_it_looks_like() {
+        for value in [
+            "-x", "-", "--", "--help", "-h", "--tls", "", "=a=b", "a,b c",
+        ] {
+            for option in [format!("--pass '{value}'"), format!("'--pass={value}'")] {
+                let arguments = read(&format!("import {option} f")).unwrap().unwrap();
+                assert_eq!(arguments.value("--pass"), Some(value));
+                assert!(arguments.words == ["f"] && !arguments.has("--tls"));
+            }
+        }
+    }
+
+    #[test]
+    fn options_may_repeat_and_stand_anywhere() {
+        let line = "import --db 1 --to a --flush -old.rdb --to b --db 2 --flush";
+        let arguments = read(line).unwrap().unwrap();
+        assert_eq!(arguments.words, ["-old.rdb"]);
+        assert_eq!(arguments.value("--to"), Some("b"));
+        assert_eq!(arguments.values("--db").collect::<Vec<_>>(), ["1", "2"]);
+        assert!(arguments.has("--flush") && !arguments.has("--restart"));
+        let arguments = read("compare - --tls -- --b").unwrap().unwrap();
+        assert_eq!(arguments.words, ["-", "--b"]);
+        let line = "export f --from a --format other --format rdb";
+        assert_eq!(read(line).unwrap().unwrap().value("--format"), Some("rdb"));
+    }
+
+    #[test]
+    fn every_released_option_is_accepted() {
+        let connection = |prefix: &str| {
+            let names = [
+                "user",
+                "pass",
+                "cacert",
+                "cacertdir",
+                "cert",
+                "key",
+                "key-pass",
+            ];
+            let options = names.map(|name| format!("--{prefix}{name} x"));
+            format!("--{prefix}tls {}", options.join(" "))
+        };
+        for (line, has_source) in [
+            (
+                "import f --to a --dir d --db 1 --match m --restart --flush",
+                true,
+            ),
+            ("restore f --dir d", false),
+            ("export f --from a --format rdb --target redis", false),
+            ("backup f --from a --keep 1", false),
+            ("verify f", false),
+            ("compare a b --sample 1 --ttl-tolerance 1", true),
+            ("cutover a b --hold 1", true),
+        ] {
+            let line = format!("{line} --allow-partial {}", connection(""));
+            assert!(read(&line).unwrap().is_some(), "{line}");
+            let line = format!("{line} {}", connection("source-"));
+            assert_eq!(read(&line).is_ok(), has_source, "{line}");
+        }
+    }
+
+    #[test]
+    fn help_wins_over_everything_but_an_earlier_unknown_option() {
+        for line in [
+            "backup -h",
+            "verify a b c --help",
+            "verify --help --no --user",
+        ] {
+            assert!(read(line).unwrap().is_none(), "{line}");
+        }
+        assert!(read("verify --no --help").is_err());
+        assert!(read("verify f --user").is_err());
     }
 }

@@ -1,34 +1,48 @@
 //! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups.
 
+use clap::Command;
+
 use crate::backup_store::{Location, Metadata};
 use crate::catalog::Catalog;
 use crate::rdb::AUX_VERSION;
 
 use super::arguments::Arguments;
 use super::export::copy;
+use super::options::{option, with_server, word};
+use super::outcome::{Failure, Omissions};
+use super::output::outln;
 use super::snapshot::Source;
-use super::status::{Failure, Omissions};
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate backup --from SERVER FOLDER
+pub const TOOL: Tool = Tool {
+    name: "backup",
+    summary: "Write a backup to a folder or bucket, and prune old ones",
+    details: "\
+Writes quorate-DATE.rdb into the folder: keys, functions, users with their password hashes, and cluster-wide
+settings. Only its owner may read the file. `quorate verify` checks it, `quorate restore` creates a data
+directory from it, and Redis loads it too. The user needs +sync +replconf +info +acl|list +config|get.
 
-Writes quorate-DATE.rdb into the folder: keys, functions, users with their password hashes, and cluster-wide settings.
-Only its owner may read the file. `quorate verify` checks it, `quorate restore` creates a data directory from it, and Redis
-loads it too. The user needs +sync +replconf +info +acl|list +config|get.
-FOLDER may be s3://bucket/folder, configured by the standard AWS variables (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL,
-AWS_CA_BUNDLE, HTTPS_PROXY, ..).
-  --keep N         remove older backups, so that N remain; not after a backup that ends with status 3
-
-For scheduled backups, set backup-dir on a node.";
+For scheduled backups, set backup-dir on a node.",
+    define,
+    run: Run::Parsed(run),
+};
 
 /// The first major version of Redis with users.
 const ACL_SINCE: u32 = 6;
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let arguments = Arguments::read(args, 1, &[], &["--from", "--keep"], USAGE)?;
-    let Some(from) = arguments.value("--from") else {
-        return Err(format!("--from is required\n\n{USAGE}").into());
-    };
+fn define(command: Command) -> Command {
+    let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
+                  (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
+    let keep = "Remove older backups, so that N remain; not after one that ends with status 3";
+    with_server(command.args([
+        word("FOLDER", folder),
+        option("--from", "SERVER", "The server to back up").required(true),
+        option("--keep", "N", keep),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let from = arguments.required("--from")?;
     let keep = arguments.number("--keep")?;
     if keep == Some(0) {
         return Err("--keep must be at least 1".into());
@@ -45,9 +59,9 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     }
     let copied = copy(&mut source, target, &mut omissions).map_err(named)?;
     let users = metadata.users.len();
-    println!("{}: {} keys, {users} users", path.display(), copied.keys);
+    outln!("{}: {} keys, {users} users", path.display(), copied.keys);
     // An incomplete backup displaces no older one, unless the user accepts it.
-    omissions.conclude(&arguments)?;
+    omissions.conclude(arguments)?;
     match keep {
         Some(keep) => Ok(location.keep(keep as usize, &name)?),
         None => Ok(()),

@@ -12,6 +12,7 @@ use super::difference::{Verdict, judge};
 use super::dump::{Dump, Found};
 use super::input::Input;
 use super::loader::Loader;
+use super::output::errln;
 use super::pieces::{Piece, each_piece};
 
 /// Keys that are checked in one round trip.
@@ -82,12 +83,12 @@ impl Bookmark {
             Ok(())
         })?;
         if is_intact && has_all(loader, db, keys)? {
-            eprintln!(
+            errln!(
                 "an earlier import was interrupted: resuming at byte {position} (--restart starts over)"
             );
             return Ok(position);
         }
-        eprintln!(
+        errln!(
             "an earlier import was interrupted, and the target has changed since: starting over"
         );
         Ok(0)

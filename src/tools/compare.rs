@@ -3,19 +3,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Command;
+
 use super::arguments::Arguments;
 use super::difference::{Verdict, judge};
+use super::options::{option, with_two_servers, word};
+use super::outcome::{Failure, Omissions, show_key};
+use super::output::outln;
 use super::progress::Progress;
 use super::servers::{Scan, Servers};
-use super::status::{Failure, Omissions, show_key};
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate compare SOURCE TARGET
-
-Compares the keys of every database of either server, with their values and expiries, and the functions. A node of
-a Redis Cluster stands for all its masters. A difference gives status 1.
-  --sample N            only about N keys of each database and master
-  --ttl-tolerance MS    accept expiries that differ by this much; 0, or 2000 with Redis before 7.0";
+pub const TOOL: Tool = Tool {
+    name: "compare",
+    summary: "Compare the data of two servers",
+    details: "\
+Compares the keys of every database of either server, with their values and expiries, and the functions. A node
+of a Redis Cluster stands for all its masters. A difference gives status 1.",
+    define,
+    run: Run::Parsed(run),
+};
 
 /// A key that differs may be changing, so it is read again this often. Once a difference is certain, so is the
 /// status, and other keys are read again only once.
@@ -34,9 +41,21 @@ struct Comparison {
     omissions: Omissions,
 }
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let values = ["--sample", "--ttl-tolerance"];
-    let arguments = Arguments::read(args, 2, &["--source-tls"], &values, USAGE)?;
+fn define(command: Command) -> Command {
+    let tolerance = "Accept expiries that differ by this much; 0, or 2000 with Redis before 7.0";
+    with_two_servers(command.args([
+        word("SOURCE", "The first server"),
+        word("TARGET", "The second server"),
+        option(
+            "--sample",
+            "N",
+            "Only about N keys of each database and master",
+        ),
+        option("--ttl-tolerance", "MS", tolerance),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
     let mut comparison = Comparison {
         tolerance_ms: arguments.number("--ttl-tolerance")?,
@@ -63,7 +82,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     comparison.check_coverage()?;
     let (keys, differences) = (comparison.keys, comparison.differences);
     progress.end(keys, 0);
-    let concluded = comparison.omissions.conclude(&arguments);
+    let concluded = comparison.omissions.conclude(arguments);
     if differences > 0 {
         return Err(format!("{differences} differences in {keys} keys").into());
     }
@@ -73,7 +92,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     } else {
         ""
     };
-    println!("{keys} keys compared{scope}, all the same");
+    outln!("{keys} keys compared{scope}, all the same");
     Ok(())
 }
 
@@ -86,7 +105,7 @@ impl Comparison {
     fn report(&mut self, subject: &str, how: &str) {
         self.differences += 1;
         if self.differences <= SHOWN_MAX {
-            println!("{subject} differs: {how}");
+            outln!("{subject} differs: {how}");
         }
     }
 

@@ -5,6 +5,8 @@
 
 use std::io::Write;
 
+use clap::Command;
+
 use crate::backup_store::{self, Copied, Output, Target};
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
@@ -12,19 +14,21 @@ use crate::resp_client::RespClient;
 
 use super::arguments::Arguments;
 use super::json::JsonWriter;
+use super::options::{Choices, option, with_server, word};
+use super::outcome::{Failure, Omissions};
+use super::output::{errln, outln};
 use super::progress::Progress;
 use super::snapshot::{Product, Source};
-use super::status::{Failure, Omissions};
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate export --from SERVER FILE
-
-Writes a snapshot as an RDB file. Reads and writes continue meanwhile. FILE may be s3://bucket/file, a FIFO, or - for
-standard output. A name that ends in .gz or .zst is compressed.
-  --target NAME    the server that is to load it: redis-X[.Y] (from 5; redis-8 means 8.0), valkey-X[.Y], or redis or
-                   valkey for the newest. What it cannot hold is left out and named. Without --target nothing is left
-                   out, and each value has the oldest Redis format that holds it.
-  --format jsonl   a line of JSON for each key instead";
+pub const TOOL: Tool = Tool {
+    name: "export",
+    summary: "Write a server's data as an RDB file or as JSON lines",
+    details: "\
+Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.",
+    define,
+    run: Run::Parsed(run),
+};
 
 /// What is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,13 +38,25 @@ enum Format {
     Jsonl,
 }
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let arguments = Arguments::read(args, 1, &[], &["--from", "--format", "--target"], USAGE)?;
-    let Some(from) = arguments.value("--from") else {
-        return Err(format!("--from is required\n\n{USAGE}").into());
-    };
+fn define(command: Command) -> Command {
+    let file = "A file, s3://bucket/file, a FIFO, or - for standard output. A name that ends in .gz or .zst\n\
+                is compressed";
+    let target = "The server that is to load it: redis-X[.Y] (from 5; redis-8 means 8.0), valkey-X[.Y],\n\
+                  or redis or valkey for the newest. What it cannot hold is left out and named. By default\n\
+                  nothing is left out, and each value has the oldest Redis format that holds it";
+    let formats = Choices(vec!["rdb", "jsonl"]);
+    with_server(command.args([
+        word("FILE", file),
+        option("--from", "SERVER", "The server to read").required(true),
+        option("--target", "NAME", target),
+        option("--format", "FORMAT", "rdb by default").value_parser(formats),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let from = arguments.required("--from")?;
     let (from, path) = (arguments.endpoint(from)?, &arguments.words[0]);
-    let format = format(&arguments)?;
+    let format = format(arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
     let mut source = Source::connect(&from, &mut omissions)?;
@@ -58,10 +74,10 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     };
     let exported = exported.map_err(|why| format!("{path}: {why}"))?;
     match is_stream {
-        true => eprintln!("exported: {exported}"),
-        false => println!("exported: {exported}"),
+        true => errln!("exported: {exported}"),
+        false => outln!("exported: {exported}"),
     }
-    omissions.conclude(&arguments)
+    omissions.conclude(arguments)
 }
 
 fn format(arguments: &Arguments) -> Result<Format, String> {

@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Command;
+
 use crate::backup_store::Metadata;
 use crate::config::Durability;
 use crate::embed::Node;
@@ -16,29 +18,31 @@ use super::bookmark::Bookmark;
 use super::filter::Filter;
 use super::input::{Input, open_all};
 use super::loader::Loader;
+use super::options::{flag, option, with_two_servers, word};
+use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
+use super::output::{errln, outln};
 use super::pieces::{Piece, each_piece};
 use super::progress::Progress;
 use super::replay::Replay;
 use super::scan;
 use super::servers::Servers;
-use super::status::{ALLOW_PARTIAL, Failure, Omissions};
 use super::survey::Survey;
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate import SOURCE --to HOST:PORT     into a running server or cluster
-       quorate import SOURCE --dir DIRECTORY    into a new data directory
+pub const TOOL: Tool = Tool {
+    name: "import",
+    summary: "Load an RDB file, an AOF, JSON lines or a live server",
+    details: "\
+Loads data into a running server or cluster, or into a new data directory. Each key replaces the one of its
+name; other keys are not touched. An AOF counts as the state it leads to.
 
 SOURCE is one of:
-  FILE             RDB, AOF or JSON lines, plain, gzip or zstd; - for standard input; s3://bucket/file
-  appendonlydir    a multi-part AOF: its folder or its manifest
-  redis://HOST     a live server or Redis Cluster, copied with SCAN and DUMP; not a point-in-time copy
-
-Each key replaces the one of its name; other keys are not touched. An AOF counts as the state it leads to.
-  --db N           only this database; may be repeated
-  --match PATTERN  only keys that match
-  --restart        do not resume an interrupted import
-  --flush          if the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those databases,
-                   within --db and --match";
+  FILE           RDB, AOF or JSON lines, plain, gzip or zstd; - for standard input; s3://bucket/file
+  appendonlydir  a multi-part AOF: its folder or its manifest
+  redis://HOST   a live server or Redis Cluster, copied with SCAN and DUMP; not a point-in-time copy",
+    define,
+    run: Run::Parsed(run),
+};
 
 /// How long the target may be silent: a large value takes its time.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,31 +53,42 @@ pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 /// Runs on the node of a new directory after the keys have arrived, before its checkpoint.
 pub type Finish<'f> = dyn Fn(&Node, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let flags = ["--restart", "--flush", "--source-tls"];
-    let values = ["--to", "--dir", "--db", "--match"];
-    let arguments = Arguments::read(args, 1, &flags, &values, USAGE)?;
+fn define(command: Command) -> Command {
+    let flush = "If the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those\n\
+                 databases, within --db and --match";
+    let usage = "quorate import [OPTIONS] <SOURCE> --to <SERVER>\n       \
+                 quorate import [OPTIONS] <SOURCE> --dir <DIRECTORY>";
+    with_two_servers(command.override_usage(usage).args([
+        word("SOURCE", "What to load"),
+        option("--to", "SERVER", "Load into this server or cluster"),
+        option("--dir", "DIRECTORY", "Load into this new data directory"),
+        option("--db", "N", "Only this database; may be repeated"),
+        option("--match", "PATTERN", "Only keys that match"),
+        flag("--restart", "Do not resume an interrupted import"),
+        flag("--flush", flush),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
     let path = Path::new(&arguments.words[0]);
     match (arguments.value("--to"), arguments.value("--dir")) {
         (Some(to), None) => {
             let target = arguments.endpoint(to)?;
-            let (mut source, filter) = Source::open(&arguments, path)?;
+            let (mut source, filter) = Source::open(arguments, path)?;
             mention_users(source.aux());
-            source
-                .load(&arguments, filter, &target)?
-                .conclude(&arguments)
+            source.load(arguments, filter, &target)?.conclude(arguments)
         }
-        (None, Some(directory)) => into_directory(&arguments, path, directory, &|_, aux, _| {
+        (None, Some(directory)) => into_directory(arguments, path, directory, &|_, aux, _| {
             mention_users(aux);
             Ok(())
         }),
-        _ => Err(format!("exactly one of --to and --dir is required\n\n{USAGE}").into()),
+        _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
 
 fn mention_users(aux: &AuxFields) {
     if !Metadata::from_fields(aux).users.is_empty() {
-        eprintln!("this backup also has users and settings, which only `quorate restore` applies");
+        errln!("this backup also has users and settings, which only `quorate restore` applies");
     }
 }
 
@@ -126,7 +141,7 @@ pub fn into_directory(
     }
     let omissions = loaded?;
     stopped?;
-    println!("start a node with it: quorate --dir {directory}");
+    outln!("start a node with it: quorate --dir {directory}");
     omissions.conclude(arguments)
 }
 
@@ -274,7 +289,7 @@ fn load_files(
                     }
                 }
                 Piece::Item(Item::About(..) | Item::End, _) | Piece::NoChecksum => {}
-                Piece::NoFormat => eprintln!(
+                Piece::NoFormat => errln!(
                     "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
                      wrote it, it has no field expiries, consumer groups or functions."
                 ),

@@ -10,8 +10,9 @@ use crate::resp_client::{Info, Reply, RespClient};
 use crate::value::{EncodingLimits, Value, ValueRef};
 
 use super::filter::Filter;
+use super::outcome::{Omissions, show_key};
+use super::output::outln;
 use super::pipeline::Pipeline;
-use super::status::{Omissions, show_key};
 
 /// RDB type of a string.
 const STRING: u8 = 0;
@@ -178,7 +179,7 @@ impl Loader {
             Reply::Error(why)
                 if why.starts_with("ERR Library") && why.ends_with("already exists") =>
             {
-                println!("the target keeps its own function library: {header}");
+                outln!("the target keeps its own function library: {header}");
             }
             Reply::Error(why) => {
                 let reason = format!("function library rejected by the target: {why}");
@@ -242,13 +243,13 @@ impl Loader {
                 .add("eviction at the target during the import", example);
         }
         let imported = self.keys.saturating_sub(self.pipeline.refused_keys);
-        println!("{imported} keys imported");
+        outln!("{imported} keys imported");
         for (count, what) in [
             (self.expired, "had expired"),
             (self.filtered, "were not asked for"),
         ] {
             if count > 0 {
-                println!("{count} {what}");
+                outln!("{count} {what}");
             }
         }
         Ok(std::mem::take(self.omissions()))

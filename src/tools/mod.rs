@@ -1,4 +1,4 @@
-//! The migration and backup tools: subcommands of the binary that talk to servers as ordinary clients.
+//! The tools: subcommands of the binary. They talk to servers as ordinary clients.
 //!
 //! | subcommand | what it does | file |
 //! |---|---|---|
@@ -9,6 +9,9 @@
 //! | `verify` | validates a file | `verify.rs` |
 //! | `compare` | compares the data of two servers | `compare.rs` |
 //! | `cutover` | switches from a Redis master to the cluster that replicates it | `cutover/` |
+//! | `status` | shows a cluster's members and health | `status/` |
+//! | `check-config` | checks a configuration without starting a node | `check_config/` |
+//! | `help`, `completions`, `man` | document the command line | `manual.rs` |
 //!
 //! ```text
 //! input.rs, manifest.rs -> pieces.rs (aof.rs, json_read.rs) -> survey.rs, then replay.rs -> loader.rs -> pipeline.rs
@@ -18,7 +21,10 @@
 //! Invariants
 //! - A file is validated to its end before any of it is written to the target.
 //! - What cannot be transferred is counted and named, and does not stop the rest. The exit status is then not 0
-//!   (`status.rs`).
+//!   (`outcome.rs`).
+//! - A tool's `clap` definition is the one source of its parser, help, completions and man page. The server's own
+//!   arguments follow Redis' rules, which `clap` cannot express; `config` parses them.
+//! - All messages go through `output.rs`, which survives a closed pipe and redacts passwords.
 //!
 //! Not done here: continuous replication (`replicaof/`), and the file format (`rdb/`).
 
@@ -26,6 +32,7 @@ mod aof;
 mod arguments;
 mod backup;
 mod bookmark;
+mod check_config;
 mod compare;
 mod cutover;
 mod difference;
@@ -39,6 +46,10 @@ mod json_read;
 mod link;
 mod loader;
 mod manifest;
+mod manual;
+mod options;
+mod outcome;
+mod output;
 mod pieces;
 mod pipeline;
 mod progress;
@@ -51,35 +62,144 @@ mod status;
 mod survey;
 mod verify;
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::process::ExitCode;
 
+use clap::Command;
+use clap::error::{ContextKind, ContextValue};
+
+use crate::config::help::{self, Query};
 use crate::value::custom::carry_others;
 
-use status::Failure;
+use arguments::Arguments;
+use outcome::Failure;
+use output::{errln, out};
 
-/// What one of these programs does. Its error is one line for people.
-type Program = fn(&[String]) -> Result<(), Failure>;
+/// A subcommand.
+struct Tool {
+    name: &'static str,
+    /// One line for the list of tools.
+    summary: &'static str,
+    /// The start of its own help.
+    details: &'static str,
+    /// Adds its arguments.
+    define: fn(Command) -> Command,
+    run: Run,
+}
 
-const PROGRAMS: &[(&str, Program)] = &[
-    ("import", import::run),
-    ("restore", restore::run),
-    ("export", export::run),
-    ("backup", backup::run),
-    ("verify", verify::run),
-    ("compare", compare::run),
-    ("cutover", cutover::run),
+enum Run {
+    Parsed(fn(&Arguments) -> Result<(), Failure>),
+    /// It takes the server's arguments.
+    ServerArguments(fn(&[String]) -> Result<(), Failure>),
+}
+
+const TOOLS: &[Tool] = &[
+    status::TOOL,
+    check_config::TOOL,
+    import::TOOL,
+    export::TOOL,
+    compare::TOOL,
+    cutover::TOOL,
+    backup::TOOL,
+    verify::TOOL,
+    restore::TOOL,
+    manual::COMPLETIONS,
+    manual::MAN,
+    manual::HELP,
 ];
 
-/// Runs the program that the first argument names. `None`: it names none, and is the server's.
+/// Names that never meant a configuration file. Any other tool yields to a file of its name, so a new tool breaks
+/// no command line.
+const RESERVED: [&str; 7] = [
+    "import", "export", "compare", "cutover", "backup", "verify", "restore",
+];
+
+impl Tool {
+    fn named(name: &str) -> Option<&'static Tool> {
+        TOOLS.iter().find(|tool| tool.name == name)
+    }
+
+    fn command(&self) -> Command {
+        let command = Command::new(self.name).about(self.summary);
+        let command = command.bin_name(format!("quorate {}", self.name));
+        (self.define)(command.args_override_self(true))
+    }
+
+    fn run(&self, args: &[String]) -> Result<(), Failure> {
+        carry_others();
+        match self.run {
+            Run::Parsed(run) => {
+                if let Some(arguments) = Arguments::read(self.command(), args)? {
+                    return run(&arguments);
+                }
+            }
+            Run::ServerArguments(run) if Query::of(args) != Some(Query::Help) => return run(args),
+            Run::ServerArguments(_) => {}
+        }
+        out(manual::tool_help(self).as_bytes());
+        Ok(())
+    }
+}
+
+/// Runs the tool that the first argument names, or answers `--help` or `--version`. `None`: the arguments are the
+/// server's.
 pub fn run(args: &[String]) -> Option<ExitCode> {
     let (word, rest) = args.split_first()?;
-    let (_, program) = PROGRAMS.iter().find(|(name, _)| name == word)?;
-    carry_others();
-    Some(match program(rest) {
+    output::redact_passwords_of(args);
+    let is_file = !RESERVED.contains(&word.as_str()) && is_config_file(word, rest);
+    if let Some(tool) = Tool::named(word).filter(|_| !is_file) {
+        return Some(conclude(&format!("quorate {word}"), tool.run(rest)));
+    }
+    let similar = if is_file { None } else { similar_tool(word) };
+    if let Some(name) = &similar {
+        errln!("quorate: no tool or configuration file '{word}'; did you mean '{name}'?");
+    }
+    match Query::of(args) {
+        Some(Query::Help) => out(manual::server_help().as_bytes()),
+        Some(Query::Version) => out(help::version().as_bytes()),
+        None => return similar.map(|_| ExitCode::FAILURE),
+    }
+    Some(conclude("quorate", Ok(())))
+}
+
+fn conclude(program: &str, result: Result<(), Failure>) -> ExitCode {
+    match result.and_then(|()| output::failure().map_or(Ok(()), |why| Err(why.into()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("quorate {word}: {}", failure.message());
+            if let Some(message) = failure.message() {
+                errln!("{program}: {message}");
+            }
             failure.status()
         }
-    })
+    }
+}
+
+/// Whether the server could start with `word` as its configuration file. Only options may follow that.
+fn is_config_file(word: &str, rest: &[String]) -> bool {
+    let Ok(file) = fs::metadata(word) else {
+        return false;
+    };
+    // In `quorate man > man`, the shell has just created it.
+    let is_output = fs::metadata("/proc/self/fd/1")
+        .is_ok_and(|output| (output.dev(), output.ino()) == (file.dev(), file.ino()));
+    !file.is_dir() && !is_output && rest.first().is_none_or(|next| next.starts_with('-'))
+}
+
+/// The tool of which `word` may be a misspelling. A path or an existing file is none.
+fn similar_tool(word: &str) -> Option<String> {
+    let is_file = fs::metadata(word).is_ok_and(|found| !found.is_dir());
+    if is_file || word.starts_with('-') || word.contains(['/', '.', ':']) {
+        return None;
+    }
+    let names = TOOLS.iter().map(|tool| Command::new(tool.name));
+    let command = Command::new("quorate").disable_help_subcommand(true);
+    let parsed = command
+        .subcommands(names)
+        .try_get_matches_from(["quorate", word]);
+    match parsed.err()?.get(ContextKind::SuggestedSubcommand)? {
+        // The most similar comes last.
+        ContextValue::Strings(names) => names.last().cloned(),
+        _ => None,
+    }
 }

@@ -8,7 +8,7 @@ use crate::resp::encode_command;
 use crate::resp::{Args, Decoded, Decoder, parse_int};
 use crate::resp_client::{Reply, RespClient};
 
-use super::status::Omissions;
+use super::outcome::Omissions;
 
 /// Batches that are sent before the first is answered: one is carried out while the next is made.
 const UNDER_WAY_MAX: usize = 2;

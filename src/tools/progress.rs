@@ -1,7 +1,9 @@
 //! Progress output: one line that is redrawn on a terminal, and a periodic line elsewhere.
 
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal, stderr};
 use std::time::{Duration, Instant};
+
+use super::output::{self, errln};
 
 /// How often it is told, to a terminal and to a file.
 const TOLD_EVERY: Duration = Duration::from_millis(200);
@@ -50,11 +52,9 @@ impl Progress {
             self.told = Instant::now();
             let line = self.line(keys, bytes);
             match self.is_seen {
-                true => eprint!("\r{line}\x1b[K"),
-                false => eprintln!("{line}"),
+                true => output::err(format_args!("\r{line}\x1b[K")),
+                false => errln!("{line}"),
             }
-            // Nobody who waits is told less because of it.
-            let _ = stderr().flush();
         }
     }
 
@@ -78,6 +78,6 @@ impl Progress {
         let line = self.line(keys, bytes);
         let start = if self.is_seen { "\r" } else { "" };
         let end = if self.is_seen { "\x1b[K" } else { "" };
-        eprintln!("{start}{line}{end}");
+        errln!("{start}{line}{end}");
     }
 }

@@ -14,7 +14,7 @@ use crate::replicaof::{absolute, append};
 use crate::resp::{Args, OwnedArgs, Reply, parse_int};
 
 use super::loader::{Loader, damaged};
-use super::status::show_key;
+use super::outcome::show_key;
 
 /// Commands that may have a time to live, for which [`absolute`] knows the form with a deadline.
 const MAY_BE_RELATIVE: [&str; 9] = [

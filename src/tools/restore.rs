@@ -2,31 +2,45 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::Command;
+
 use crate::backup_store::{Location, Metadata};
 use crate::catalog::Catalog;
 use crate::embed::{Error, Node};
 
 use super::arguments::Arguments;
 use super::import::{AuxFields, into_directory};
-use super::status::{Failure, Omissions};
+use super::options::{option, without_server, word};
+use super::outcome::{Failure, Omissions};
+use super::output::outln;
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate restore BACKUP --dir DIRECTORY
-
-Creates a data directory from a backup, with its users and cluster-wide settings. Start a node on it; others join that
-node. BACKUP is a file (also .gz or .zst), - for standard input, or a folder or s3://bucket/folder, of which the newest
-backup is taken.";
+pub const TOOL: Tool = Tool {
+    name: "restore",
+    summary: "Create a data directory from a backup",
+    details: "\
+Creates a data directory from a backup, with its users and cluster-wide settings. Start a node on it; others
+join that node.",
+    define,
+    run: Run::Parsed(run),
+};
 
 /// Endings that make a path in a bucket a file.
 const FILE_ENDINGS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let arguments = Arguments::read(args, 1, &[], &["--dir"], USAGE)?;
-    let Some(directory) = arguments.value("--dir") else {
-        return Err(format!("--dir is required\n\n{USAGE}").into());
-    };
+fn define(command: Command) -> Command {
+    let backup = "A file (also .gz or .zst), - for standard input, or a folder or s3://bucket/folder,\n\
+                  of which the newest backup is taken";
+    without_server(command.args([
+        word("BACKUP", backup),
+        option("--dir", "DIRECTORY", "The new data directory").required(true),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let directory = arguments.required("--dir")?;
     let backup = locate(&arguments.words[0])?;
-    into_directory(&arguments, &backup, directory, &apply_metadata)
+    into_directory(arguments, &backup, directory, &apply_metadata)
 }
 
 /// The file itself, or the newest backup of a folder.
@@ -41,7 +55,7 @@ fn locate(word: &str) -> Result<PathBuf, String> {
     let location = Location::at(word)?;
     let newest = location.backups()?.pop();
     let newest = newest.ok_or_else(|| format!("{word}: no backup found"))?;
-    println!("restoring {newest}");
+    outln!("restoring {newest}");
     Ok(location.path(&newest))
 }
 
@@ -72,8 +86,8 @@ fn apply_metadata(node: &Node, aux: &AuxFields, omissions: &mut Omissions) -> Re
         }
     }
     match users.len() {
-        0 => println!("the backup has no users: the default user needs no password"),
-        count => println!("{count} users restored"),
+        0 => outln!("the backup has no users: the default user needs no password"),
+        count => outln!("{count} users restored"),
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::rdb::{
 
 use super::dump::{Dump, Found};
 use super::loader::Loader;
+use super::output::errln;
 use super::progress::Progress;
 use super::servers::{Scan, Servers};
 
@@ -20,7 +21,7 @@ const MODULE: u8 = 7;
 /// # Errors
 /// A connection's, or the loader's.
 pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
-    eprintln!(
+    errln!(
         "copying {} with SCAN and DUMP. This is not a point-in-time copy: writes made meanwhile may be missed. \
          Stop the writers first, or check with `quorate compare` afterwards.",
         source.describe()

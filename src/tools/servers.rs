@@ -11,7 +11,7 @@ use crate::slot::{SLOTS, slot_of};
 
 use super::dump::{Dump, Found};
 use super::link::Link;
-use super::status::Omissions;
+use super::outcome::Omissions;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

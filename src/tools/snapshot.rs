@@ -9,7 +9,7 @@ use crate::resp_client::{Endpoint, Info, Reply, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
 
 use super::link::{Link, other_masters};
-use super::status::Omissions;
+use super::outcome::Omissions;
 
 /// How long the server may be silent. An older release sends nothing while it writes its checkpoint.
 const TIMEOUT: Duration = Duration::from_secs(600);

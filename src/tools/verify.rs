@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use clap::Command;
+
 use crate::limits::DATABASES;
 use crate::rdb::{Item, read_value};
 use crate::resp::parse_int;
@@ -11,18 +13,28 @@ use crate::value::EncodingLimits;
 use super::arguments::Arguments;
 use super::input::open_all;
 use super::loader::{damaged, is_loss, show_left_out};
+use super::options::{without_server, word};
+use super::outcome::{Failure, Omissions};
+use super::output::outln;
 use super::pieces::{Piece, each_piece};
 use super::replay::{is_ignored, resolve_logged};
-use super::status::{Failure, Omissions};
+use super::{Run, Tool};
 
-const USAGE: &str = "\
-usage: quorate verify FILE
-
+pub const TOOL: Tool = Tool {
+    name: "verify",
+    summary: "Check a backup, or any file that import takes",
+    details: "\
 Reads a backup, or any file that `quorate import` takes, to its end: checksums, and every value. Names the
-types, commands and databases that quorate does not have. It runs no command and compiles no function.";
+types, commands and databases that quorate does not have. It runs no command and compiles no function.",
+    define,
+    run: Run::Parsed(run),
+};
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let arguments = Arguments::read(args, 1, &[], &[], USAGE)?;
+fn define(command: Command) -> Command {
+    without_server(command.arg(word("FILE", "The file; - for standard input")))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut omissions = Omissions::default();
     for input in open_all(Path::new(&arguments.words[0]))? {
@@ -34,12 +46,12 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
             }
             Ok(())
         })?;
-        println!("{input}: {length} bytes, whole");
+        outln!("{input}: {length} bytes, whole");
     }
     for (what, count) in counts {
-        println!("  {count} x {what}");
+        outln!("  {count} x {what}");
     }
-    omissions.conclude(&arguments)
+    omissions.conclude(arguments)
 }
 
 /// What a piece counts as. `db` is the database that an AOF has selected.

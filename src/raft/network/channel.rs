@@ -38,6 +38,16 @@ pub struct PeerCertificates {
     pub authorities: PathBuf,
 }
 
+impl PeerCertificates {
+    /// Reads the files as a starting node does.
+    ///
+    /// # Errors
+    /// The text names the file, or what is wrong with them together.
+    pub fn check(&self) -> Result<(), String> {
+        Tls::read(self).map(drop)
+    }
+}
+
 /// How this node's connections are secured.
 #[derive(Clone)]
 pub(super) struct Tls {

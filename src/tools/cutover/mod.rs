@@ -13,24 +13,32 @@ mod checks;
 
 use std::time::{Duration, Instant};
 
+use clap::Command;
+
 use crate::resp_client::{Endpoint, Reply};
 
 use super::arguments::Arguments;
 use super::link::{Link, other_masters};
-use super::status::{ALLOW_PARTIAL, Failure};
+use super::options::{option, with_two_servers, word};
+use super::outcome::{ALLOW_PARTIAL, Failure};
+use super::output::{errln, outln};
+use super::{Run, Tool};
 
 use checks::{Refusal, check_history, check_link, dropped_writes, is_idle, over_memory_limit};
 
-const USAGE: &str = "\
-usage: quorate cutover SOURCE TARGET
+pub const TOOL: Tool = Tool {
+    name: "cutover",
+    summary: "Switch from a Redis master to the cluster that replicates it",
+    details: "\
+Pauses the writes of SOURCE until TARGET has all of them and takes writes itself. Then move your clients,
+before the pause ends.
 
-SOURCE is the Redis or Valkey master that TARGET replicates (REPLICAOF). Its writes are paused until TARGET has all of
-them and takes writes itself. Then move your clients, before the pause ends.
-
-It refuses, with status 1 and SOURCE not paused, if TARGET replicates another server, the link is down, or SOURCE is a
-replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its maxmemory, or if SOURCE is
-one of several masters of a Redis Cluster.
-  --hold SECONDS   how long writes are paused at SOURCE; 30";
+It refuses, with status 1 and SOURCE not paused, if TARGET replicates another server, the link is down, or
+SOURCE is a replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its
+maxmemory, or if SOURCE is one of several masters of a Redis Cluster.",
+    define,
+    run: Run::Parsed(run),
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,8 +68,19 @@ struct Checked {
     omissions: Vec<String>,
 }
 
-pub fn run(args: &[String]) -> Result<(), Failure> {
-    let arguments = Arguments::read(args, 2, &["--source-tls"], &["--hold"], USAGE)?;
+fn define(command: Command) -> Command {
+    let hold = "How long writes are paused at SOURCE [default: 30]";
+    with_two_servers(command.args([
+        word("SOURCE", "The Redis or Valkey master"),
+        word(
+            "TARGET",
+            "A node of the cluster that replicates it (REPLICAOF)",
+        ),
+        option("--hold", "SECONDS", hold),
+    ]))
+}
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
     let hold = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
     let source = arguments.source(&arguments.words[0])?;
     let target = arguments.endpoint(&arguments.words[1])?;
@@ -89,15 +108,15 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
     })?;
 
     for omission in &checked.omissions {
-        eprintln!("left out: {omission}");
+        errln!("left out: {omission}");
     }
     let offset = checked.source_offset;
     match checked.omissions.is_empty() {
-        true => println!("{target} has all up to offset {offset} and takes writes."),
-        false => println!("{target} is at offset {offset}, with omissions, and takes writes."),
+        true => outln!("{target} has all up to offset {offset} and takes writes."),
+        false => outln!("{target} is at offset {offset}, with omissions, and takes writes."),
     }
     let left = hold.saturating_sub(paused.elapsed()).as_secs();
-    println!("Move your clients there now: {source} stays paused for {left} more seconds.");
+    outln!("Move your clients there now: {source} stays paused for {left} more seconds.");
     Ok(())
 }
 
@@ -154,9 +173,7 @@ impl Cutover {
         match leader {
             Ok(leader) => self.target = leader,
             Err(why) => {
-                eprintln!(
-                    "cannot reach the target's leader ({why}); continuing through the follower"
-                );
+                errln!("cannot reach the target's leader ({why}); continuing through the follower");
                 self.asks_leader = false;
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use super::arguments::Arguments;
+use super::output::errln;
 
 /// The flag that accepts omissions.
 pub const ALLOW_PARTIAL: &str = "--allow-partial";
@@ -24,12 +25,15 @@ pub enum Failure {
     Error(String),
     /// Status 3: it ran to the end, but left something out.
     Incomplete(String),
+    /// This status, for a reason that the tool has printed.
+    Reported(u8),
 }
 
 impl Failure {
-    pub fn message(&self) -> &str {
+    pub fn message(&self) -> Option<&str> {
         match self {
-            Failure::Error(text) | Failure::Incomplete(text) => text,
+            Failure::Error(text) | Failure::Incomplete(text) => Some(text),
+            Failure::Reported(_) => None,
         }
     }
 
@@ -37,6 +41,7 @@ impl Failure {
         match self {
             Failure::Error(_) => ExitCode::FAILURE,
             Failure::Incomplete(_) => ExitCode::from(3),
+            Failure::Reported(status) => ExitCode::from(*status),
         }
     }
 }
@@ -91,9 +96,9 @@ impl Omissions {
     /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
     pub fn conclude(&self, arguments: &Arguments) -> Result<(), Failure> {
         for (reason, (count, examples)) in &self.reasons {
-            eprintln!("left out: {count} x {reason}");
+            errln!("left out: {count} x {reason}");
             for example in examples {
-                eprintln!("  {example}");
+                errln!("  {example}");
             }
         }
         let total: u64 = self.reasons.values().map(|(count, _)| count).sum();

@@ -1,0 +1,144 @@
+//! Predicts the error of a system call without making it: may this process create that file, or listen there?
+
+use std::ffi::CString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, absolute};
+
+/// The bit of `CAP_NET_BIND_SERVICE` in a capability set.
+const BIND_SERVICE: u64 = 1 << 10;
+
+fn error(code: i32) -> io::Result<()> {
+    Err(io::Error::from_raw_os_error(code))
+}
+
+fn access(path: &Path, mode: i32) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: the path is terminated, and outlives the call.
+    match unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), mode, libc::AT_EACCESS) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Whether files can be created in a directory, after creating it and its parents where they are missing.
+pub fn can_use_directory(path: &Path) -> io::Result<()> {
+    for ancestor in absolute(Path::new(".").join(path))?.ancestors() {
+        return match fs::metadata(ancestor) {
+            Ok(found) if found.is_dir() => access(ancestor, libc::W_OK | libc::X_OK),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Err(_) if !ancestor.is_symlink() => continue,
+            // A file, or a dangling link.
+            _ => error(libc::EEXIST),
+        };
+    }
+    error(libc::ENOENT)
+}
+
+/// Whether a file can be opened for writing, or created. `created` is a directory that will exist by then.
+pub fn can_write_file(path: &Path, created: Option<&Path>) -> io::Result<()> {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() => error(libc::EISDIR),
+        Ok(_) => access(path, libc::W_OK),
+        Err(error) if error.kind() == ErrorKind::NotFound => can_create(path, created),
+        Err(error) => Err(error),
+    }
+}
+
+fn can_create(path: &Path, created: Option<&Path>) -> io::Result<()> {
+    let path = absolute(path)?;
+    let parent = path.parent().unwrap_or(&path);
+    let created = created.and_then(|created| absolute(created).ok());
+    match !parent.exists() && created.is_some_and(|created| created.starts_with(parent)) {
+        true => Ok(()),
+        false => access(parent, libc::W_OK | libc::X_OK),
+    }
+}
+
+/// Whether a Unix socket can be bound. An existing socket is the running node's, or will be replaced.
+pub fn can_create_socket(path: &Path, created: &Path) -> io::Result<()> {
+    if std::os::unix::net::SocketAddr::from_pathname(path).is_err() {
+        return Err(io::Error::other("the path is too long"));
+    }
+    match fs::symlink_metadata(path) {
+        Ok(found) if !found.file_type().is_socket() => error(libc::EADDRINUSE),
+        _ => can_create(path, Some(created)),
+    }
+}
+
+/// The address of a host as `bind` names it.
+pub fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
+    let host = match host {
+        "*" => "0.0.0.0",
+        "::*" => "::",
+        host => host,
+    };
+    let mut addresses = (host, port).to_socket_addrs()?;
+    addresses.next().ok_or(ErrorKind::AddrNotAvailable.into())
+}
+
+/// Whether an address can be bound once nobody else listens there.
+pub fn can_listen(address: SocketAddr) -> io::Result<()> {
+    let ip = address.ip().to_canonical();
+    let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    let is_local = ip.is_unspecified()
+        || (ip.is_ipv4() && ip.is_loopback())
+        || sysctl(&format!("{family}/ip_nonlocal_bind")) == Some(1)
+        // Without the list, nothing speaks against it.
+        || interface_addresses().is_none_or(|all| all.contains(&ip));
+    if !is_local {
+        return error(libc::EADDRNOTAVAIL);
+    }
+    let first_free = sysctl("ipv4/ip_unprivileged_port_start").unwrap_or(0);
+    let is_unprivileged = || capabilities().is_some_and(|set| set & BIND_SERVICE == 0);
+    match address.port() < first_free && is_unprivileged() {
+        true => error(libc::EACCES),
+        false => Ok(()),
+    }
+}
+
+fn sysctl(name: &str) -> Option<u16> {
+    let text = fs::read_to_string(format!("/proc/sys/net/{name}")).ok()?;
+    text.trim().parse().ok()
+}
+
+/// The effective capabilities of this process.
+fn capabilities() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let set = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))?;
+    u64::from_str_radix(set.trim(), 16).ok()
+}
+
+fn interface_addresses() -> Option<Vec<IpAddr>> {
+    let (mut first, mut found) = (std::ptr::null_mut(), Vec::new());
+    // SAFETY: getifaddrs returns a linked list that is valid until freeifaddrs. Each address is null, or has the
+    // type that its family names.
+    unsafe {
+        if libc::getifaddrs(&mut first) != 0 {
+            return None;
+        }
+        let mut next = first;
+        while let Some(interface) = next.as_ref() {
+            let address = interface.ifa_addr;
+            match address.as_ref().map(|one| i32::from(one.sa_family)) {
+                Some(libc::AF_INET) => {
+                    let address = address.cast::<libc::sockaddr_in>().read_unaligned();
+                    found.push(address.sin_addr.s_addr.to_ne_bytes().into());
+                }
+                Some(libc::AF_INET6) => {
+                    let address = address.cast::<libc::sockaddr_in6>().read_unaligned();
+                    found.push(address.sin6_addr.s6_addr.into());
+                }
+                _ => {}
+            }
+            next = interface.ifa_next;
+        }
+        libc::freeifaddrs(first);
+    }
+    Some(found)
+}

@@ -1,0 +1,265 @@
+//! `quorate check-config`: what start-up would refuse, found without starting.
+//!
+//! Nothing is bound, locked, created or changed, so it can run beside the node. The checks call start-up's own
+//! functions where those have no side effects. `machine.rs` predicts the other failures, and the tests compare its
+//! messages with those of a real start.
+//!
+//! Not done here: whether a port or the directory is in use, which is so while the node runs; the contents of the
+//! log and the checkpoints; whether a peer, a bucket or a discovery source answers.
+
+mod machine;
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use clap::{Arg, ValueHint};
+use tracing_subscriber::filter::Targets;
+
+use crate::backup_store::Location;
+use crate::catalog;
+use crate::command::{self, Asked};
+use crate::config::{Config, LogBackend, Startup, redact};
+use crate::discovery;
+use crate::error::{Fatal, advice};
+use crate::log;
+use crate::node::{Beginning, own_address};
+use crate::raft::PeerCertificates;
+use crate::rt::socket::group_id;
+use crate::server::resolve_bind;
+use crate::tls::Settings;
+
+use super::outcome::Failure;
+use super::output::{errln, outln};
+use super::{Run, Tool};
+
+pub const TOOL: Tool = Tool {
+    name: "check-config",
+    summary: "Check a configuration without starting a node",
+    details: "\
+Takes the server's arguments, and reports what start-up would refuse: syntax, includes, conflicts, addresses,
+TLS and ACL files, discovery and backup URLs, and permissions. It binds and creates nothing, so it works while
+the node runs. Run it as the node's user, in the node's working directory.",
+    define: |command| {
+        let file = Arg::new("FILE").help("The configuration file; - for standard input");
+        command
+            .override_usage("quorate check-config [FILE] [-] [--directive value ..] ..")
+            .arg(file.value_hint(ValueHint::FilePath))
+            .after_help("Exit status: 0 if the configuration is valid, even with warnings; else 1.")
+    },
+    run: Run::ServerArguments(run),
+};
+
+type Check = fn(&Config) -> Result<(), String>;
+
+/// In the order of start-up, so the first error is the one that a start would report.
+const CHECKS: [Check; 12] = [
+    logging,
+    client_tls,
+    client_ports,
+    http,
+    directory,
+    unix_socket,
+    |config| own_address(config).map(drop).map_err(text),
+    |config| Asked::read(config).map(drop),
+    witness,
+    peers,
+    discover,
+    backup_location,
+];
+
+fn run(args: &[String]) -> Result<(), Failure> {
+    let config = match Config::from_args_and_rename(args, command::rename).map_err(text)? {
+        Startup::Run(config) | Startup::Recover { config, .. } => config,
+        Startup::Print(text) => {
+            outln!("{}", text.trim_end());
+            return Ok(());
+        }
+    };
+    for warning in warnings(&config) {
+        errln!("warning: {warning}");
+    }
+    let mut errors = Vec::new();
+    for error in CHECKS.iter().filter_map(|check| check(&config).err()) {
+        // Several listeners may share a certificate.
+        if !errors.contains(&error) {
+            errors.push(error);
+        }
+    }
+    match &errors[..] {
+        [] => {
+            outln!("the configuration is valid");
+            Ok(())
+        }
+        [one] => Err(one.as_str().into()),
+        all => {
+            let (count, lines) = (all.len(), all.join("\n  "));
+            Err(format!("{count} configuration errors:\n  {lines}").into())
+        }
+    }
+}
+
+fn text(error: Fatal) -> String {
+    error.to_string()
+}
+
+/// What a node would log, and run nevertheless.
+fn warnings(config: &Config) -> Vec<String> {
+    let mut warnings = config.notices().to_vec();
+    if let Some(path) = config.pid_file()
+        && let Err(error) = machine::can_write_file(path, Some(config.dir()))
+    {
+        warnings.push(format!("cannot write pidfile {}: {error}", path.display()));
+    }
+    let Some(plan) = config.backup_plan() else {
+        return warnings;
+    };
+    if plan.place.starts_with("s3://") {
+        return warnings;
+    }
+    let place = redact(&plan.place, std::slice::from_ref(&plan.place));
+    if place.contains("://") {
+        warnings.push(format!(
+            "backup-dir {place} is taken as a local directory: only s3:// is a URL"
+        ));
+    }
+    if let Err(error) = machine::can_use_directory(Path::new(&plan.place)) {
+        warnings.push(format!("scheduled backups will fail: {place}: {error}"));
+    }
+    warnings
+}
+
+fn logging(config: &Config) -> Result<(), String> {
+    if let Ok(filter) = std::env::var("QUORATE_LOG")
+        && let Err(error) = filter.parse::<Targets>()
+    {
+        return Err(format!("QUORATE_LOG={filter}: {error}"));
+    }
+    let Some(path) = config.log_file() else {
+        return Ok(());
+    };
+    // The log is opened before the data directory is created.
+    machine::can_write_file(path, None)
+        .map_err(|error| text(Fatal::io("opening the logfile", path, error)))
+}
+
+fn client_tls(config: &Config) -> Result<(), String> {
+    match config.tls_port() {
+        0 => Ok(()),
+        _ => Settings::of(config).server().map(drop),
+    }
+}
+
+fn client_ports(config: &Config) -> Result<(), String> {
+    for port in [config.port(), config.tls_port()] {
+        if port != 0 {
+            resolve_bind(config.bind(), port, machine::can_listen).map_err(text)?;
+        }
+    }
+    Ok(())
+}
+
+fn http(config: &Config) -> Result<(), String> {
+    let port = config.http_port();
+    if port == 0 {
+        return Ok(());
+    }
+    if config.http_tls() {
+        let settings = Settings::of(config).without_client_certificates();
+        settings.server()?;
+    }
+    for host in config.http_bind() {
+        let listened = machine::resolve(host, port).and_then(machine::can_listen);
+        listened.map_err(|error| {
+            let advice = advice(&error);
+            format!("cannot listen for HTTP on {host}, port {port}: {error}{advice}")
+        })?;
+    }
+    Ok(())
+}
+
+fn directory(config: &Config) -> Result<(), String> {
+    let directory = config.dir();
+    let unusable = |error| text(log::directory::unusable(directory, error));
+    machine::can_use_directory(directory).map_err(unusable)?;
+    let lock = directory.join(log::directory::LOCK_FILE);
+    machine::can_write_file(&lock, Some(directory)).map_err(unusable)?;
+    // Where the version file exists, this only reads it.
+    if directory.join(catalog::directory::FILE).exists() {
+        catalog::directory::enter(directory).map_err(text)?;
+    }
+    let backend = match config.log_backend() {
+        LogBackend::Segment => log::Backend::Segment,
+        LogBackend::Fjall => log::Backend::Fjall,
+    };
+    log::refuse_other_backend(&directory.join("log"), backend).map_err(text)
+}
+
+fn unix_socket(config: &Config) -> Result<(), String> {
+    let Some((path, _)) = config.unix_socket() else {
+        return Ok(());
+    };
+    if let Some(name) = config.unix_socket_group() {
+        group_id(name).map_err(|error| format!("unixsocketgroup {name}: {error}"))?;
+    }
+    machine::can_create_socket(Path::new(path), config.dir())
+        .map_err(|error| format!("cannot listen on unixsocket {path}: {error}"))
+}
+
+fn witness(config: &Config) -> Result<(), String> {
+    let is_new = !config.dir().join("log").exists();
+    match config.is_witness() && is_new && Beginning::of(config) == Beginning::Alone {
+        true => Err("a witness cannot bootstrap a cluster alone: set join or cluster-peers".into()),
+        false => Ok(()),
+    }
+}
+
+fn peers(config: &Config) -> Result<(), String> {
+    let Some(port) = config.peer_port() else {
+        return Ok(());
+    };
+    let certificates = config.cluster_certificates();
+    let admits_remote_peers =
+        certificates.is_some() || config.takes_any_node() || !config.cluster_secret().is_empty();
+    if let Some([certificate, key, authorities]) = certificates {
+        let key_password = config.key_password().map(Into::into);
+        let files = PeerCertificates {
+            certificate,
+            key,
+            key_password,
+            authorities,
+        };
+        files
+            .check()
+            .map_err(|error| format!("TLS between nodes: {error}"))?;
+    }
+    let first = config.bind().first();
+    let host = first.map_or("127.0.0.1", |host| host.trim_start_matches('-'));
+    let listened = machine::resolve(host, port).and_then(|mut address| {
+        // Such a node listens on the loopback until it gets a secret.
+        if !admits_remote_peers && Beginning::of(config) == Beginning::Alone {
+            address.set_ip(IpAddr::from([127, 0, 0, 1]));
+        }
+        machine::can_listen(address)
+    });
+    listened.map_err(|error| format!("cannot listen for peers at {host}:{port}: {error}"))
+}
+
+fn discover(config: &Config) -> Result<(), String> {
+    // An address that is wrong has been reported already.
+    let Ok(Some(own)) = own_address(config) else {
+        return Ok(());
+    };
+    for word in config.discover() {
+        discovery::source(word, &own).map_err(|why| redact(&why, config.discover()))?;
+    }
+    Ok(())
+}
+
+/// A node starts with an invalid bucket URL, but every backup then fails.
+fn backup_location(config: &Config) -> Result<(), String> {
+    let Some(plan) = config.backup_plan() else {
+        return Ok(());
+    };
+    let location = Location::at(&plan.place).map(drop);
+    location.map_err(|why| redact(&format!("backup-dir: {why}"), &[plan.place]))
+}

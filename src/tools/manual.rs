@@ -1,0 +1,159 @@
+//! `quorate help`, `quorate completions` and `quorate man`: all derived from the tools' definitions and the table of
+//! directives.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use clap::builder::PossibleValuesParser;
+use clap::{Arg, Command, ValueHint};
+use clap_complete::Shell;
+use clap_mangen::Man;
+
+use crate::config::{VERSION, help};
+
+use super::arguments::Arguments;
+use super::options::{Choices, flag, option};
+use super::outcome::Failure;
+use super::output::out;
+use super::{Run, TOOLS, Tool};
+
+pub const HELP: Tool = Tool {
+    name: "help",
+    summary: "Print this help, or that of a tool",
+    details: "Prints the help of the server, with every directive, or that of a tool.",
+    define: |command| command.arg(tool_name()),
+    run: Run::Parsed(print_help),
+};
+
+pub const COMPLETIONS: Tool = Tool {
+    name: "completions",
+    summary: "Print a completion script for bash, zsh or fish",
+    details: "Prints a script that completes tools, their options, and the server's directives.",
+    define: |command| {
+        let shell = Arg::new("SHELL").required(true).help("The shell");
+        command.arg(shell.value_parser(["bash", "zsh", "fish"]))
+    },
+    run: Run::Parsed(print_completions),
+};
+
+pub const MAN: Tool = Tool {
+    name: "man",
+    summary: "Print a man page, or write all of them",
+    details: "Prints the man page of the server, or that of a tool. To read it: quorate man | man -l -",
+    define: |command| {
+        let all = option("--dir", "DIRECTORY", "Write all pages into this directory");
+        command.arg(tool_name()).arg(all.conflicts_with("TOOL"))
+    },
+    run: Run::Parsed(print_man),
+};
+
+fn tool_name() -> Arg {
+    let names = PossibleValuesParser::new(TOOLS.iter().map(|tool| tool.name));
+    Arg::new("TOOL").help("A tool").value_parser(names)
+}
+
+fn named_tool(arguments: &Arguments) -> Option<&'static Tool> {
+    Tool::named(arguments.words.first()?)
+}
+
+/// The answer to `quorate --help`.
+pub fn server_help() -> String {
+    let line = |tool: &Tool| format!("  {:<16}{}\n", tool.name, tool.summary);
+    help::text(&TOOLS.iter().map(line).collect::<String>())
+}
+
+/// The answer to `quorate TOOL --help`.
+pub fn tool_help(tool: &Tool) -> String {
+    let mut command = tool.command().about(tool.details);
+    command.render_help().to_string()
+}
+
+fn print_help(arguments: &Arguments) -> Result<(), Failure> {
+    let text = named_tool(arguments).map_or_else(server_help, tool_help);
+    out(text.as_bytes());
+    Ok(())
+}
+
+/// The server's command line. It is never parsed with this: `config` reads it, by Redis' rules.
+fn server() -> Command {
+    let flags = help::FLAGS.iter();
+    let flags = flags.map(|(short, name, text)| flag(name, text).short(*short));
+    Command::new("quorate")
+        .about(help::SUMMARY)
+        .long_about(help::NOTES)
+        .override_usage(help::USAGE)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .subcommand_help_heading("TOOLS")
+        .args(flags)
+}
+
+fn directive(entry: &help::Entry, text: &str) -> Arg {
+    let option = option(&format!("--{}", entry.name), &entry.range, text);
+    option.help_heading(entry.section)
+}
+
+fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
+    let completed = |entry: &help::Entry| {
+        let option = directive(entry, entry.summary).value_name("VALUE");
+        match &entry.choices[..] {
+            [] if entry.is_path => option.value_hint(ValueHint::AnyPath),
+            [] => option,
+            choices => option.value_parser(Choices(choices.to_vec())),
+        }
+    };
+    let directives: Vec<Arg> = help::entries().iter().map(completed).collect();
+    let tools = TOOLS.iter().map(|tool| match tool.run {
+        Run::Parsed(_) => tool.command(),
+        Run::ServerArguments(_) => tool.command().args(&directives),
+    });
+    let mut command = server().args(&directives).subcommands(tools);
+    let shell: Shell = arguments.words[0].parse()?;
+    // The generator panics if a write fails.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, "quorate", &mut script);
+    out(&script);
+    Ok(())
+}
+
+fn print_man(arguments: &Arguments) -> Result<(), Failure> {
+    let Some(directory) = arguments.value("--dir") else {
+        out(&page(named_tool(arguments)).map_err(|error| error.to_string())?);
+        return Ok(());
+    };
+    let write = |name: String, tool| {
+        fs::create_dir_all(directory)?;
+        fs::write(Path::new(directory).join(name), page(tool)?)
+    };
+    let written = write("quorate.1".into(), None).and_then(|()| {
+        let mut tools = TOOLS.iter();
+        tools.try_for_each(|tool| write(format!("quorate-{}.1", tool.name), Some(tool)))
+    });
+    Ok(written.map_err(|error| format!("{directory}: {error}"))?)
+}
+
+/// The man page of a tool, or of the server, in roff.
+fn page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
+    let command = match tool {
+        Some(tool) => {
+            let command = tool.command().long_about(tool.details);
+            command.display_name(format!("quorate-{}", tool.name))
+        }
+        None => {
+            let entries = help::entries();
+            let directives = entries.iter().map(|entry| {
+                let mark = if entry.is_live { "* " } else { "" };
+                directive(entry, &format!("{mark}{}", entry.description))
+            });
+            let tools = TOOLS.iter().map(Tool::command);
+            server().args(directives).subcommands(tools)
+        }
+    };
+    let mut page = Vec::new();
+    let man = Man::new(command).source(format!("quorate {VERSION}"));
+    // An empty date would shift the title's other fields.
+    man.date("\\&").render(&mut page)?;
+    let page = String::from_utf8_lossy(&page).replace(".SH EXTRA", ".SH NOTES");
+    Ok(page.into_bytes())
+}

@@ -1,0 +1,120 @@
+//! The building blocks of a tool's `clap` definition, and the options that several tools share.
+
+use std::ffi::OsStr;
+
+use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
+use clap::{Arg, ArgAction, Command, ValueHint};
+
+use super::outcome::ALLOW_PARTIAL;
+
+/// The prefix of the connection options for the source, in a tool that talks to two servers.
+pub const SOURCE: &str = "--source-";
+
+/// Passwords in the environment. `redis-cli` reads the first.
+pub const PASSWORD: &str = "REDISCLI_AUTH";
+pub const SOURCE_PASSWORD: &str = "QUORATE_SOURCE_AUTH";
+
+pub const SERVER_NOTE: &str = "\
+A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
+
+pub const EXIT_NOTE: &str = "Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
+
+/// Connection options that take a value: name, value and help.
+const CONNECTION: [(&str, &str, &str); 7] = [
+    ("user", "USER", "ACL user"),
+    ("pass", "PASSWORD", "Password"),
+    ("cacert", "FILE", "CA certificates; the system's by default"),
+    ("cacertdir", "DIRECTORY", "Directory of CA certificates"),
+    ("cert", "FILE", "Client certificate"),
+    ("key", "FILE", "Its private key, if in another file"),
+    ("key-pass", "PASSWORD", "Passphrase of that key"),
+];
+
+/// A required positional argument.
+pub fn word(name: &'static str, help: &'static str) -> Arg {
+    let word = Arg::new(name).required(true).help(help);
+    word.value_hint(ValueHint::AnyPath)
+}
+
+/// An option without a value. `name` has its dashes, and is also the id.
+pub fn flag(name: &str, help: &str) -> Arg {
+    let long = name.trim_start_matches('-').to_string();
+    let flag = Arg::new(name.to_string()).long(long).help(help.to_string());
+    flag.action(ArgAction::SetTrue)
+}
+
+/// An option with a value. It may be repeated.
+pub fn option(name: &str, value: &str, help: &str) -> Arg {
+    let hint = match value {
+        "FILE" => ValueHint::FilePath,
+        "DIRECTORY" => ValueHint::DirPath,
+        _ => ValueHint::Unknown,
+    };
+    let option = flag(name, help).action(ArgAction::Append);
+    option.value_name(value.to_string()).value_hint(hint)
+}
+
+/// `--tls`, `--user` and so on.
+pub fn connection() -> Vec<Arg> {
+    connection_options("--", PASSWORD, "Connection")
+}
+
+/// Adds the options and notes of a tool that moves data from or to one server.
+pub fn with_server(command: Command) -> Command {
+    let command = command.arg(allow_partial()).args(connection());
+    command.after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
+}
+
+/// As [`with_server`], for a source and a target.
+pub fn with_two_servers(command: Command) -> Command {
+    let source = connection_options(SOURCE, SOURCE_PASSWORD, "Connection to the source");
+    with_server(command).args(source).after_help(format!(
+        "{SERVER_NOTE}\nThe source uses the target's certificates unless it has its own.\n\n{EXIT_NOTE}"
+    ))
+}
+
+/// As [`with_server`], for files. Scripts pass the same connection options to every tool, so they are accepted.
+pub fn without_server(command: Command) -> Command {
+    let unused = connection().into_iter().map(|option| option.hide(true));
+    let command = command.arg(allow_partial()).args(unused);
+    command.after_help(EXIT_NOTE)
+}
+
+fn allow_partial() -> Arg {
+    let help = "Accept omissions: name them, but exit with status 0";
+    flag(ALLOW_PARTIAL, help)
+}
+
+fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Vec<Arg> {
+    let mut options = vec![flag(&format!("{prefix}tls"), "Connect with TLS")];
+    for (name, value, help) in CONNECTION {
+        let help = match name {
+            "pass" => format!("{help}; also {variable} in the environment"),
+            _ => help.into(),
+        };
+        options.push(option(&format!("{prefix}{name}"), value, &help));
+    }
+    let options = options.into_iter();
+    options.map(|one| one.help_heading(heading)).collect()
+}
+
+/// Values for help and completion. Any other is accepted too, and left to the tool to judge.
+#[derive(Clone)]
+pub struct Choices(pub Vec<&'static str>);
+
+impl TypedValueParser for Choices {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<String, clap::Error> {
+        StringValueParser::new().parse_ref(command, arg, value)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(self.0.iter().copied().map(PossibleValue::new)))
+    }
+}

@@ -1,0 +1,83 @@
+//! `quorate status`: the members, leader, lag and last backup of a cluster, and its health as the exit status.
+//!
+//! It asks the named node, then all other members at once (`probe.rs`): only the leader knows the lag, and only the
+//! node that made a backup may know of it. `report.rs` judges the answers, and `render.rs` prints the result.
+
+mod probe;
+mod render;
+mod report;
+
+use std::time::Duration;
+
+use super::arguments::Arguments;
+use super::options::{SERVER_NOTE, connection, flag, option, word};
+use super::outcome::Failure;
+use super::output::{errln, outln};
+use super::{Run, Tool};
+
+use report::{Health, Report};
+
+pub const TOOL: Tool = Tool {
+    name: "status",
+    summary: "Show a cluster's members, leader, lag and last backup",
+    details: "\
+Shows a cluster's members, leader, replication lag and last scheduled backup. It asks SERVER, then the other
+members with the same credentials. The user needs +info +raft|peers.",
+    define: |command| {
+        let timeout = "How long to wait for SERVER, and then for the others [default: 3]";
+        let lag = "A member that lags by more log entries is a problem [default: 10000]";
+        command
+            .arg(word("SERVER", "Any member of the cluster"))
+            .arg(flag("--json", "Print one JSON object"))
+            .arg(option("--timeout", "SECONDS", timeout))
+            .arg(option("--max-lag", "ENTRIES", lag))
+            .args(connection())
+            .after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
+    },
+    run: Run::Parsed(run),
+};
+
+const EXIT_NOTE: &str = "\
+Exit status:
+  0  healthy
+  1  error: wrong arguments or credentials, or not a quorate server
+  2  unreachable: SERVER does not answer
+  3  degraded: the cluster takes writes, but has a problem
+  4  unavailable: the cluster takes no writes";
+
+const TIMEOUT_DEFAULT_S: f64 = 3.0;
+const TIMEOUT_MAX_S: f64 = 3600.0;
+
+/// Under load a healthy follower lags by the few entries that are in flight.
+const LAG_DEFAULT_MAX: u64 = 10_000;
+
+fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let timeout = timeout(arguments)?;
+    let lag_max = arguments.number("--max-lag")?.unwrap_or(LAG_DEFAULT_MAX);
+    let server = arguments.endpoint(&arguments.words[0])?;
+    let report = match probe::ask_cluster(&server, timeout) {
+        Ok(answers) => Report::of(&answers, lag_max),
+        Err(silence) => Report::without_answer(silence),
+    };
+    if arguments.has("--json") {
+        outln!("{:#}", render::json(&report));
+    } else if matches!(report.health, Health::Error | Health::Unreachable) {
+        errln!("quorate status: {}", report.problems.join("\n"));
+    } else {
+        outln!("{}", render::text(&report).trim_end());
+    }
+    match report.health {
+        Health::Healthy => Ok(()),
+        health => Err(Failure::Reported(health as u8)),
+    }
+}
+
+fn timeout(arguments: &Arguments) -> Result<Duration, String> {
+    let seconds = arguments.value("--timeout").map(str::parse);
+    match seconds.unwrap_or(Ok(TIMEOUT_DEFAULT_S)) {
+        Ok(seconds @ 0.001..=TIMEOUT_MAX_S) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err(format!(
+            "--timeout: expected seconds, from 0.001 to {TIMEOUT_MAX_S}"
+        )),
+    }
+}

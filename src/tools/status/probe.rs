@@ -1,0 +1,186 @@
+//! Asks the members of a cluster for their state, within a deadline.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use crate::address::NodeAddress;
+use crate::resp_client::{Endpoint, Info, Reply};
+use crate::tools::output::redacted;
+
+/// A cluster has fewer members. This bounds the threads, whatever a server claims.
+const MEMBERS_MAX: usize = 64;
+
+/// What one node says.
+pub struct Answer {
+    pub info: Info,
+    /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
+    pub down: Option<Vec<String>>,
+}
+
+/// Why a node gave no [`Answer`]. Each text names the node.
+#[derive(Clone)]
+pub enum Silence {
+    /// No connection, or no reply in time.
+    Unreachable(String),
+    /// It runs, but has not joined its cluster.
+    Joining(String),
+    /// It refuses the credentials, or is another server.
+    Refused(String),
+}
+
+pub struct Answers {
+    /// The id of the node that the user named.
+    pub asked: String,
+    /// By id, that node included.
+    pub nodes: BTreeMap<String, Result<Answer, Silence>>,
+}
+
+/// A `raft_memberN` field of `INFO`.
+#[derive(Clone, Copy)]
+pub struct MemberLine<'a>(&'a str);
+
+impl<'a> MemberLine<'a> {
+    /// Empty if the field is missing.
+    pub fn get(self, name: &str) -> &'a str {
+        let mut fields = self.0.split(',');
+        let value = fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+        value.unwrap_or_default()
+    }
+
+    /// Where clients reach the member.
+    pub fn address(self) -> &'a str {
+        self.get("address").split('@').next().unwrap_or_default()
+    }
+}
+
+impl Answer {
+    pub fn id(&self) -> &str {
+        self.info.text("raft_node_id")
+    }
+
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.info.number(name).ok()
+    }
+
+    pub fn leads(&self) -> bool {
+        self.info.text("raft_role") == "leader"
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = MemberLine<'_>> {
+        let line = |at| self.info.field(&format!("raft_member{at}"));
+        (0..MEMBERS_MAX).map_while(line).map(MemberLine)
+    }
+}
+
+impl Silence {
+    pub fn message(&self) -> &str {
+        match self {
+            Silence::Unreachable(text) | Silence::Joining(text) | Silence::Refused(text) => text,
+        }
+    }
+}
+
+/// Asks `server`, then the other members that it names. Takes at most twice the timeout.
+///
+/// # Errors
+/// Why `server` gave no answer.
+pub fn ask_cluster(server: &Endpoint, timeout: Duration) -> Result<Answers, Silence> {
+    let first = ask_all(std::slice::from_ref(server), timeout, false).remove(0)?;
+    let asked = first.id().to_string();
+    let (mut ids, mut endpoints) = (Vec::new(), Vec::new());
+    for member in first.members().filter(|member| member.get("id") != asked) {
+        if let Ok(NodeAddress { host, port, .. }) = member.get("address").parse() {
+            ids.push(member.get("id").to_string());
+            endpoints.push(Endpoint {
+                host,
+                port,
+                ..server.clone()
+            });
+        }
+    }
+    let mut nodes = BTreeMap::new();
+    let answers = ask_all(&endpoints, timeout, true);
+    for ((id, endpoint), answer) in ids.into_iter().zip(&endpoints).zip(answers) {
+        // After address translation or a wiped directory, another node may have the member's address.
+        let answer = answer.and_then(|answer| match answer.id() == id {
+            true => Ok(answer),
+            false => Err(Silence::Unreachable(format!(
+                "{endpoint}: another node has this address"
+            ))),
+        });
+        nodes.insert(id, answer);
+    }
+    nodes.insert(asked.clone(), Ok(first));
+    Ok(Answers { asked, nodes })
+}
+
+/// Asks each on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
+/// timeout restarts with every byte.
+fn ask_all(
+    endpoints: &[Endpoint],
+    timeout: Duration,
+    are_members: bool,
+) -> Vec<Result<Answer, Silence>> {
+    let deadline = Instant::now() + timeout;
+    let start = |endpoint: &Endpoint| {
+        let ((sender, receiver), endpoint) = (mpsc::channel(), endpoint.clone());
+        // The deadline comes first, so a timeout always has the same message.
+        let work = move || drop(sender.send(ask(&endpoint, 2 * timeout, are_members)));
+        std::thread::Builder::new().spawn(work).map(|_| receiver)
+    };
+    let pending: Vec<_> = endpoints.iter().map(start).collect();
+    let finish = |(receiver, endpoint): (io::Result<mpsc::Receiver<_>>, &Endpoint)| {
+        let receiver = receiver
+            .map_err(|error| Silence::Refused(format!("cannot start a thread: {error}")))?;
+        let late = format!("{endpoint}: no answer within {timeout:?}");
+        receiver
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .unwrap_or_else(|_| Err(Silence::Unreachable(redacted(&late))))
+    };
+    pending.into_iter().zip(endpoints).map(finish).collect()
+}
+
+fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer, Silence> {
+    let named = |why: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {why}"));
+    let broken = |error: io::Error| Silence::Unreachable(named(&error));
+    let refused = |what: &str, why: String| match why.starts_with("LOADING this node") {
+        true => Silence::Joining(named(&"this node has not joined its cluster yet")),
+        false => Silence::Refused(named(&format!("{what}: {why}"))),
+    };
+    let mut remote = endpoint.open(timeout).map_err(broken)?;
+    let login = endpoint.authenticate(&mut remote).map_err(broken)?;
+    let login = login.map_err(|why| refused("authentication failed", why));
+    // A witness has its own users, and may need no password.
+    if !is_member {
+        login.clone()?;
+    }
+    let info = match remote.call(&["INFO"]).map_err(broken)?.ok() {
+        Ok(reply) => Info::of(&reply),
+        Err(why) => return Err(login.err().unwrap_or_else(|| refused("INFO", why))),
+    };
+    if info.field("raft_node_id").is_none() {
+        let product = match (info.field("valkey_version"), info.field("redis_version")) {
+            (Some(version), _) => format!(", but Valkey {version}"),
+            (None, Some(version)) => format!(", but Redis {version}"),
+            (None, None) => String::new(),
+        };
+        let why = format!("not a quorate server{product}");
+        return Err(Silence::Refused(named(&why)));
+    }
+    let mut answer = Answer { info, down: None };
+    if !answer.leads() && answer.info.text("raft_has_quorum") == "1" {
+        let peers = remote.call(&["RAFT", "PEERS"]).map_err(broken)?.ok();
+        answer.down = peers.ok().map(|peers| unreachable_ids(&peers));
+    }
+    Ok(answer)
+}
+
+fn unreachable_ids(peers: &Reply) -> Vec<String> {
+    let id = |peer: &Reply| match (peer.field("id")?, peer.field("reachable")?) {
+        (Reply::Int(id), Reply::Int(0)) => Some(id.to_string()),
+        _ => None,
+    };
+    peers.items().iter().filter_map(id).collect()
+}

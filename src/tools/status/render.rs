@@ -1,0 +1,121 @@
+//! A report as a table for people, or as JSON. `docs/command-line.md` specifies the JSON: add fields, never change one.
+
+use serde_json::{Value, json};
+
+use super::report::{Backup, Health, Member, Report};
+
+const HEADINGS: [&str; 8] = [
+    "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "ZONE", "VERSION", "ID",
+];
+
+fn name(health: Health) -> &'static str {
+    match health {
+        Health::Healthy => "healthy",
+        Health::Error => "error",
+        Health::Unreachable => "unreachable",
+        Health::Degraded => "degraded",
+        Health::Unavailable => "unavailable",
+    }
+}
+
+pub fn json(report: &Report) -> Value {
+    let member = |member: &Member| {
+        json!({
+            "id": member.id,
+            "address": member.address,
+            "role": member.role,
+            "zone": member.zone,
+            "reachable": member.reachable,
+            "lag_entries": member.lag_entries,
+            "applied_index": member.applied_index,
+            "version": member.version,
+        })
+    };
+    let backup = |backup: &Backup| {
+        json!({
+            "last_time": backup.time_s,
+            "last_age_seconds": backup.age_s,
+            "last_bytes": backup.bytes,
+            "failing": backup.is_failing,
+        })
+    };
+    json!({
+        "health": name(report.health),
+        "problems": report.problems,
+        "notes": report.notes,
+        "cluster_id": report.cluster_id,
+        "term": report.term,
+        "committed_index": report.committed_index,
+        "leader": report.leader,
+        "members": report.members.iter().map(member).collect::<Vec<_>>(),
+        "backup": report.backup.as_ref().map(backup),
+    })
+}
+
+pub fn text(report: &Report) -> String {
+    let mut out = format!("health:  {}\n", name(report.health));
+    if !report.members.is_empty() {
+        let leader = report.leader.as_deref().unwrap_or("none");
+        let (term, committed) = (number(report.term), number(report.committed_index));
+        out += &format!("leader:  {leader} (term {term}, committed index {committed})\n");
+        out += &format!("backup:  {}\n\n", backup(report.backup.as_ref()));
+        out += &table(&report.members);
+        out += "\n";
+    }
+    for problem in &report.problems {
+        out += &format!("problem: {problem}\n");
+    }
+    for note in &report.notes {
+        out += &format!("note:    {note}\n");
+    }
+    out
+}
+
+fn number(value: Option<u64>) -> String {
+    value.map_or("-".into(), |value| value.to_string())
+}
+
+fn backup(backup: Option<&Backup>) -> String {
+    let Some(backup) = backup else {
+        return "none scheduled on the nodes that answered".into();
+    };
+    let age = match backup.age_s {
+        None => return "none yet".into(),
+        Some(seconds @ ..120) => format!("{seconds} s"),
+        Some(seconds @ ..7200) => format!("{} min", seconds / 60),
+        Some(seconds) => format!("{} h", seconds / 3600),
+    };
+    format!("{age} ago, {} bytes", number(backup.bytes))
+}
+
+fn table(members: &[Member]) -> String {
+    let mut rows = vec![HEADINGS.map(String::from)];
+    for member in members {
+        let state = match member.reachable {
+            Some(true) => "up",
+            Some(false) => "down",
+            None => "unknown",
+        };
+        rows.push([
+            member.address.clone(),
+            member.role.clone(),
+            state.into(),
+            number(member.lag_entries),
+            number(member.applied_index),
+            member.zone.clone().unwrap_or("-".into()),
+            member.version.clone().unwrap_or("-".into()),
+            member.id.clone(),
+        ]);
+    }
+    let mut out = String::new();
+    for row in &rows {
+        let mut line = String::new();
+        for (column, cell) in row.iter().enumerate() {
+            let width = rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+            line += &format!("{cell:width$}  ");
+        }
+        out += line.trim_end();
+        out += "\n";
+    }
+    out
+}

@@ -1,0 +1,286 @@
+//! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
+
+use super::probe::{Answer, Answers, MemberLine, Silence};
+
+/// The verdict. Its number is the exit status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Health {
+    #[default]
+    Healthy = 0,
+    Error = 1,
+    Unreachable = 2,
+    Degraded = 3,
+    Unavailable = 4,
+}
+
+#[derive(Default)]
+pub struct Report {
+    pub health: Health,
+    /// Why it is not healthy.
+    pub problems: Vec<String>,
+    /// What could not be learned. It does not affect the health.
+    pub notes: Vec<String>,
+    pub cluster_id: Option<String>,
+    pub term: Option<u64>,
+    pub committed_index: Option<u64>,
+    /// The address of a leader that has a quorum.
+    pub leader: Option<String>,
+    pub members: Vec<Member>,
+    /// `None` if no node that answered has `backup-dir`.
+    pub backup: Option<Backup>,
+}
+
+pub struct Member {
+    pub id: String,
+    pub address: String,
+    pub role: String,
+    pub zone: Option<String>,
+    /// By the leader; without a leader, from here.
+    pub reachable: Option<bool>,
+    /// Entries of the leader's log that it lacks.
+    pub lag_entries: Option<u64>,
+    pub applied_index: Option<u64>,
+    pub version: Option<String>,
+}
+
+/// The newest scheduled backup. All is `None` before the first.
+pub struct Backup {
+    pub time_s: Option<u64>,
+    pub age_s: Option<u64>,
+    pub bytes: Option<u64>,
+    pub is_failing: bool,
+}
+
+impl Report {
+    pub fn without_answer(silence: Silence) -> Report {
+        Report {
+            health: match silence {
+                Silence::Unreachable(_) => Health::Unreachable,
+                Silence::Joining(_) => Health::Unavailable,
+                Silence::Refused(_) => Health::Error,
+            },
+            problems: vec![silence.message().into()],
+            ..Report::default()
+        }
+    }
+
+    pub fn of(answers: &Answers, lag_max: u64) -> Report {
+        let answered: Vec<&Answer> = answers.nodes.values().flatten().collect();
+        let has_quorum = |answer: &Answer| answer.info.text("raft_has_quorum") == "1";
+        let rank = |answer: &&&Answer| {
+            let (term, is_asked) = (answer.number("raft_term"), answer.id() == answers.asked);
+            (has_quorum(answer), term, answer.leads(), is_asked)
+        };
+        let Some(view) = answered.iter().max_by_key(rank) else {
+            return Report::without_answer(Silence::Unreachable("no node answered".into()));
+        };
+        let leader = has_quorum(view).then(|| view.info.text("raft_leader_address"));
+        let mut report = Report {
+            cluster_id: text(view.info.text("raft_cluster_id")),
+            term: view.number("raft_term"),
+            committed_index: view.number("raft_committed_index"),
+            leader: leader.and_then(text),
+            backup: backup(&answered),
+            ..Report::default()
+        };
+        if view.members().next().is_none() {
+            let why = "this node has not joined its cluster yet";
+            report.problems.push(why.into());
+        } else if report.leader.is_none() {
+            let why = "no leader with a quorum: writes are blocked";
+            report.problems.push(why.into());
+        } else if view.members().all(|one| one.get("id") != answers.asked) {
+            let why = "the node that was asked is not a member of the cluster";
+            report.problems.push(why.into());
+        }
+        let mut lines: Vec<MemberLine<'_>> = view.members().collect();
+        lines.sort_by_key(|line| line.address());
+        for line in lines {
+            report.add_member(line, view, answers.nodes.get(line.get("id")), lag_max);
+        }
+        let cannot_write = view.leads() && !view.info.text("log_failure").is_empty();
+        report.health = match report.leader.is_none() || cannot_write {
+            true => Health::Unavailable,
+            false if report.problems.is_empty() => Health::Healthy,
+            false => Health::Degraded,
+        };
+        report
+    }
+
+    fn add_member(
+        &mut self,
+        line: MemberLine<'_>,
+        view: &Answer,
+        asked: Option<&Result<Answer, Silence>>,
+        lag_max: u64,
+    ) {
+        let (id, address) = (line.get("id"), line.address());
+        let answer = asked.and_then(|asked| asked.as_ref().ok());
+        let silence = asked.and_then(|asked| asked.as_ref().err());
+        let is_led = self.leader.is_some();
+        let reachable = match &view.down {
+            _ if !is_led => asked.map(|_| !matches!(silence, Some(Silence::Unreachable(_)))),
+            // A follower's `INFO` is right about its leader only.
+            _ if view.leads() || line.get("role") == "leader" => Some(line.get("reachable") == "1"),
+            Some(down) => Some(!down.iter().any(|down| down == id)),
+            None => answer.map(|answer| answer.info.text("raft_has_quorum") == "1"),
+        };
+        let matched = line.get("matched_index").parse::<u64>().ok();
+        let last = view.number("raft_last_index");
+        let lag_entries = last
+            .filter(|_| is_led && view.leads())
+            .map(|last| last.saturating_sub(matched.unwrap_or(0)))
+            // A new leader does not know how much a member has that is down.
+            .filter(|_| matched.is_some() || reachable == Some(true));
+        match (reachable, lag_entries) {
+            (Some(false), _) => self.problems.push(format!("{address} is unreachable")),
+            (None, _) => self.problems.push(format!("{address}: state unknown")),
+            (_, Some(lag)) if lag > lag_max => {
+                self.problems
+                    .push(format!("{address} lags by {lag} entries"));
+            }
+            _ => {}
+        }
+        if let Some(silence) = silence {
+            self.notes.push(format!("cannot ask {}", silence.message()));
+        }
+        let faults = answer.map_or(Vec::new(), faults).into_iter();
+        self.problems
+            .extend(faults.map(|fault| format!("{address}: {fault}")));
+        // Without a leader, the view's roles are out of date.
+        let role = match answer {
+            Some(answer) if !is_led => answer.info.text("raft_role"),
+            _ => line.get("role"),
+        };
+        self.members.push(Member {
+            id: id.into(),
+            address: address.into(),
+            role: role.into(),
+            zone: text(line.get("zone")),
+            reachable,
+            lag_entries,
+            applied_index: answer.and_then(|answer| answer.number("raft_applied_index")),
+            version: answer.and_then(|answer| text(answer.info.text("quorate_version"))),
+        });
+    }
+}
+
+fn text(field: &str) -> Option<String> {
+    (!field.is_empty()).then(|| field.into())
+}
+
+/// What a node reports about itself.
+fn faults(answer: &Answer) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (what, field) in [
+        ("log failure", "log_failure"),
+        ("replica divergence detected", "raft_digest_mismatch"),
+        ("backup failed", "backup_trouble"),
+    ] {
+        faults.extend(text(answer.info.text(field)).map(|why| format!("{what}: {why}")));
+    }
+    if answer.info.text("rdb_last_bgsave_status") == "err" {
+        faults.push("checkpoint failed".into());
+    }
+    faults
+}
+
+fn backup(answered: &[&Answer]) -> Option<Backup> {
+    let time_s = |answer: &Answer| answer.number("backup_last_time");
+    let newest = answered.iter().max_by_key(|answer| time_s(answer))?;
+    let time_s = Some(time_s(newest)?).filter(|time_s| *time_s > 0);
+    // That node's clock, which also gave the time.
+    let now_s = newest.number("server_time_usec").map(|us| us / 1_000_000);
+    let is_failing = |answer: &&Answer| answer.info.text("backup_last_status") == "err";
+    Some(Backup {
+        time_s,
+        age_s: now_s
+            .zip(time_s)
+            .map(|(now, then)| now.saturating_sub(then)),
+        bytes: time_s.and(newest.number("backup_last_bytes")),
+        is_failing: answered.iter().any(is_failing),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp_client::Info;
+
+    /// Node 1 leads at index 100, and node 2 has 90 entries. `more` comes first, so its fields count.
+    fn node(id: u64, more: &str) -> Answer {
+        let role = if id == 1 { "leader" } else { "follower" };
+        let info = Info(format!(
+            "{more}\nraft_node_id:{id}\nraft_role:{role}\nraft_term:3\nraft_has_quorum:1\n\
+             raft_leader_address:a:1\nraft_last_index:100\nserver_time_usec:900000000\n\
+             raft_member0:id=1,address=a:1@7,role=leader,reachable=1,matched_index=100,zone=\n\
+             raft_member1:id=2,address=b:1,role=follower,reachable=1,matched_index=90,zone=\n\
+             raft_member2:id=3,address=c:1,role=witness,reachable=1,matched_index=100,zone="
+        ));
+        Answer { info, down: None }
+    }
+
+    /// The first node is the one that was asked.
+    fn report(nodes: Vec<Answer>, lag_max: u64) -> Report {
+        let asked = nodes[0].id().into();
+        let silent = ["1", "2", "3"].map(|id| (id.into(), Err(Silence::Unreachable(id.into()))));
+        let nodes = nodes.into_iter().map(|one| (one.id().into(), Ok(one)));
+        let nodes = silent.into_iter().chain(nodes).collect();
+        Report::of(&Answers { asked, nodes }, lag_max)
+    }
+
+    #[test]
+    fn lag_is_a_problem_above_the_limit() {
+        assert_eq!(report(vec![node(1, "")], 10).health, Health::Healthy);
+        let report = report(vec![node(2, ""), node(1, "")], 9);
+        assert_eq!(report.health, Health::Degraded);
+        assert_eq!(report.problems, ["b:1 lags by 10 entries"]);
+    }
+
+    #[test]
+    fn a_follower_stands_in_for_a_leader_that_cannot_be_asked() {
+        let through = |down: Option<&[&str]>| {
+            let mut follower = node(2, "");
+            follower.down = down.map(|ids| ids.iter().map(ToString::to_string).collect());
+            report(vec![follower], 0)
+        };
+        let healthy = through(Some(&[]));
+        assert_eq!((healthy.health, healthy.notes.len()), (Health::Healthy, 2));
+        assert_eq!(healthy.members[1].lag_entries, None);
+        assert_eq!(through(Some(&["3"])).problems, ["c:1 is unreachable"]);
+        assert_eq!(through(None).problems, ["c:1: state unknown"]);
+    }
+
+    #[test]
+    fn the_newest_leader_counts() {
+        let new = node(2, "raft_role:leader\nraft_term:4\nraft_leader_address:b:1");
+        let report = report(vec![node(1, ""), new], 10);
+        assert_eq!(report.leader.as_deref(), Some("b:1"));
+    }
+
+    #[test]
+    fn faults_of_a_node_are_problems() {
+        for (id, field, health) in [
+            (1, "log_failure:disk full", Health::Unavailable),
+            (2, "log_failure:disk full", Health::Degraded),
+            (2, "raft_digest_mismatch:at 5", Health::Degraded),
+            (2, "rdb_last_bgsave_status:err", Health::Degraded),
+            (2, "backup_trouble:denied", Health::Degraded),
+        ] {
+            let report = report(vec![node(id, field), node(3 - id, "")], 10);
+            assert_eq!((report.health, report.problems.len()), (health, 1));
+        }
+    }
+
+    #[test]
+    fn the_newest_backup_of_any_node_counts() {
+        let nodes = vec![
+            node(1, "backup_last_time:0"),
+            node(2, "backup_last_time:800\nbackup_last_bytes:7"),
+            node(3, ""),
+        ];
+        let backup = report(nodes, 10).backup.unwrap();
+        let found = (backup.time_s, backup.age_s, backup.bytes);
+        assert_eq!(found, (Some(800), Some(100), Some(7)));
+    }
+}
