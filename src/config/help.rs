@@ -121,6 +121,7 @@ pub fn entries() -> Vec<Entry> {
 fn entry(directive: &Directive, section: &'static str) -> Entry {
     let (name, default, help) = (directive.name, directive.default, directive.help);
     let choices = match (directive.effect, directive.kind) {
+        (Effect::Only(_) | Effect::Fixed(_), _) if default == "\"\"" => Vec::new(),
         (Effect::Only(_) | Effect::Fixed(_), _) => vec![default],
         (_, Kind::Flag) => vec!["yes", "no"],
         (_, Kind::Word(choices)) => choices.to_vec(),

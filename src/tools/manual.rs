@@ -104,7 +104,10 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
         }
     };
     let directives: Vec<Arg> = help::entries().iter().map(completed).collect();
-    let tools = TOOLS.iter().map(|tool| match tool.run {
+    let mut tools: Vec<&Tool> = TOOLS.iter().collect();
+    // For zsh, the case of `check-config` must come last.
+    tools.sort_by_key(|tool| matches!(tool.run, Run::ServerArguments(_)));
+    let tools = tools.into_iter().map(|tool| match tool.run {
         Run::Parsed(_) => tool.command(),
         Run::ServerArguments(_) => tool.command().args(&directives),
     });
@@ -113,8 +116,33 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
     // The generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "quorate", &mut script);
-    out(&script);
+    out(adapt(shell, &String::from_utf8_lossy(&script)).as_bytes());
     Ok(())
+}
+
+/// Adapts a generated script to the server's syntax: a configuration file may stand in a tool's place, and a
+/// directive takes no `=`.
+fn adapt(shell: Shell, script: &str) -> String {
+    match shell {
+        Shell::Zsh => script
+            .replace("=[", "[")
+            .replace(":: :_quorate_commands", ":: :{_quorate_commands; _files}")
+            .replace("\n(check-config)\n", "\n(*)\n"),
+        Shell::Fish => {
+            let names: Vec<&str> = TOOLS.iter().map(|tool| tool.name).collect();
+            let no_tool = format!("not __fish_seen_subcommand_from {}", names.join(" "));
+            script
+                .replace(
+                    "__fish_quorate_needs_command\" -l",
+                    &format!("{no_tool}\" -l"),
+                )
+                .replace(
+                    "__fish_quorate_needs_command\" -f -a",
+                    "__fish_quorate_needs_command\" -a",
+                )
+        }
+        _ => script.into(),
+    }
 }
 
 fn print_man(arguments: &Arguments) -> Result<(), Failure> {
