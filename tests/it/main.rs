@@ -16,6 +16,7 @@ mod clients;
 mod cluster;
 mod cluster_commands;
 mod cluster_levels;
+mod command_line;
 mod config_files;
 mod connections;
 mod crash;

@@ -1,0 +1,135 @@
+//! `quorate check-config`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+
+use super::{Outcome, command, finish, quorate};
+use crate::kit::{Certificates, Server, free_port};
+
+/// The capability that lets root write anywhere.
+const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+
+fn unprivileged(directory: &Path, line: &str) -> Outcome {
+    let mut command = command(directory, line);
+    // SAFETY: prctl is allowed between fork and exec. It fails for a user who has nothing to drop.
+    unsafe {
+        command.pre_exec(|| {
+            libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);
+            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+            Ok(())
+        });
+    }
+    finish(&mut command)
+}
+
+fn names(directory: &Path) -> Vec<std::ffi::OsString> {
+    let items = fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> = items.map(|item| item.unwrap().file_name()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn it_refuses_what_a_start_refuses_in_the_same_words() {
+    let long = "s".repeat(200);
+    let tls = "--tls-cert-file text --tls-key-file text --tls-ca-cert-file text";
+    for options in [
+        "--durability tall",
+        "--include missing.conf",
+        "--rename-command nothing other",
+        "--expect 3",
+        "--logfile missing/log",
+        "--logfile readonly/log",
+        // An address that is reserved for documentation.
+        "--bind 192.0.2.1",
+        "--bind -192.0.2.1",
+        "--bind -192.0.2.1 127.0.0.1 --cluster-secret s",
+        "--http-port PORT --http-bind 192.0.2.1",
+        "--http-port PORT --http-tls yes",
+        &format!("--tls-port PORT {tls}"),
+        &format!("--tls-cluster yes {tls}"),
+        "--dir text",
+        "--dir text/data",
+        "--dir readonly",
+        "--dir readonly/data",
+        "--dir newer",
+        "--unixsocket missing/socket",
+        "--unixsocket text",
+        &format!("--unixsocket {long}"),
+        "--unixsocket socket --unixsocketgroup no-such-group",
+        "--aclfile missing",
+        "--aclfile text",
+        "--user alice nonsense",
+        "--cluster-peers 127.0.0.1:1",
+        "--witness yes",
+        "--discover carrier:pigeon --expect 1",
+        "--discover nats://127.0.0.1:1 --expect 1",
+    ] {
+        let place = tempfile::tempdir().unwrap();
+        let path = |name: &str| place.path().join(name);
+        fs::write(path("text"), "nonsense\n").unwrap();
+        fs::create_dir(path("newer")).unwrap();
+        fs::write(path("newer/version"), "999\n").unwrap();
+        fs::create_dir(path("readonly")).unwrap();
+        fs::set_permissions(path("readonly"), PermissionsExt::from_mode(0o555)).unwrap();
+        let options = options.replace("PORT", &free_port().to_string());
+        let line = format!("--port {} --cores 1 {options}", free_port());
+
+        let before = names(place.path());
+        let checked = unprivileged(place.path(), &format!("check-config {line}"));
+        assert_eq!(
+            (checked.code, names(place.path())),
+            (1, before),
+            "{options}"
+        );
+        let started = unprivileged(place.path(), &line);
+        let last = started.err.lines().last().unwrap();
+        let why = last.strip_prefix("quorate: ").expect(&started.err);
+        assert!(
+            checked.err.contains(&format!(" {why}\n")),
+            "{why}: {checked:?}"
+        );
+    }
+}
+
+#[test]
+fn it_reports_every_error_and_warning() {
+    let checked = quorate("check-config --aclfile missing --backup-dir s3:// --appendfsync no");
+    checked.expect(1, "2 configuration errors");
+    checked.expect(1, "backup-dir: missing bucket name");
+    checked.expect(1, "warning: appendfsync no means durability");
+    let checked = quorate("check-config --backup-dir gs://bucket --pidfile missing/pid");
+    checked.expect(0, "the configuration is valid");
+    assert_eq!(checked.err.matches("warning: ").count(), 2, "{checked:?}");
+}
+
+#[test]
+fn it_creates_nothing() {
+    let place = tempfile::tempdir().unwrap();
+    let line = "check-config --dir a/data --unixsocket a/data/socket --pidfile a/pid --logfile log \
+                --backup-dir backups --daemonize yes";
+    let checked = finish(&mut command(place.path(), line));
+    assert_eq!((checked.code, &checked.err[..]), (0, ""));
+    assert!(names(place.path()).is_empty());
+}
+
+#[test]
+fn it_works_beside_the_running_node() {
+    let (certificates, place) = (Certificates::new(), tempfile::tempdir().unwrap());
+    let mut args = certificates.arguments(free_port());
+    let socket = place.path().join("socket").display().to_string();
+    args.extend(["--unixsocket".into(), socket]);
+    args.extend(["--http-port".into(), free_port().to_string()]);
+    let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    let data = server.wire().run("CONFIG GET dir").elements()[1].text();
+    let file = format!("port {}\ndir {data}\n", server.port());
+    fs::write(place.path().join("node.conf"), file).unwrap();
+
+    let line = format!("check-config node.conf {}", args.join(" "));
+    finish(&mut command(place.path(), &line)).expect(0, "the configuration is valid");
+    let line = format!("{line} --log-backend fjall");
+    finish(&mut command(place.path(), &line)).expect(1, "written with log-backend segment");
+    quorate(&format!("status {}", args[args.len() - 3])).expect(0, "healthy");
+}

@@ -1,0 +1,264 @@
+//! The command line: dispatch, help, completions, man pages, `check-config` and `status`.
+
+mod check_config;
+mod status;
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::kit::{Server, program};
+
+const TOOLS: [&str; 12] = [
+    "status",
+    "check-config",
+    "import",
+    "export",
+    "compare",
+    "cutover",
+    "backup",
+    "verify",
+    "restore",
+    "completions",
+    "man",
+    "help",
+];
+
+/// An RDB file without keys or checksum.
+const EMPTY_RDB: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
+
+#[derive(Debug)]
+struct Outcome {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+/// `quorate` with the words of `line`, in a working directory.
+fn command(directory: &Path, line: &str) -> Command {
+    let mut command = Command::new(program());
+    command.args(line.split_whitespace()).current_dir(directory);
+    command.stdin(Stdio::null()).env_remove("REDISCLI_AUTH");
+    command
+}
+
+fn finish(command: &mut Command) -> Outcome {
+    let output = command.output().unwrap();
+    Outcome {
+        code: output.status.code().expect("no signal"),
+        out: String::from_utf8(output.stdout).unwrap(),
+        err: String::from_utf8(output.stderr).unwrap(),
+    }
+}
+
+/// Runs it in an empty directory.
+fn quorate(line: &str) -> Outcome {
+    finish(&mut command(tempfile::tempdir().unwrap().path(), line))
+}
+
+impl Outcome {
+    /// Asserts the status, and a part of the output: standard output after status 0, else standard error.
+    #[track_caller]
+    fn expect(&self, code: i32, part: &str) {
+        let text = if code == 0 { &self.out } else { &self.err };
+        assert!(self.code == code && text.contains(part), "{part}: {self:?}");
+    }
+}
+
+#[test]
+fn help_lists_every_tool_and_each_has_its_own() {
+    let help = quorate("--help");
+    help.expect(0, "--durability");
+    for line in ["help", "-h", "missing.conf --port 1 --help"] {
+        assert_eq!(quorate(line).out, help.out);
+    }
+    for tool in TOOLS {
+        help.expect(0, &format!("\n  {tool} "));
+        let own = quorate(&format!("help {tool}"));
+        own.expect(0, &format!("Usage: quorate {tool}"));
+        assert_eq!(quorate(&format!("{tool} --help")).out, own.out);
+    }
+}
+
+#[test]
+fn mistakes_get_a_suggestion_and_status_1() {
+    for (line, part) in [
+        ("improt f --to h:1", "did you mean 'import'?"),
+        ("checkconfig", "did you mean 'check-config'?"),
+        ("stauts", "did you mean 'status'?"),
+        ("help improt", "'import'"),
+        ("backup f --form h:1", "'--from'"),
+        ("status h:1 --jsno", "'--json'"),
+        ("--durabilty low", "did you mean 'durability'?"),
+        ("check-config --prot 1", "did you mean 'port'?"),
+        ("import.conf", "reading the configuration file"),
+        ("backup f", "--from <SERVER>"),
+        ("import f", "exactly one of --to and --dir"),
+        ("import f --dir d --match a --match b", "only once"),
+        ("verify", "<FILE>"),
+        ("verify a b", "too many arguments"),
+        ("completions csh", "bash, zsh, fish"),
+    ] {
+        quorate(line).expect(1, part);
+    }
+}
+
+#[test]
+fn a_configuration_file_may_have_the_name_of_a_new_tool() {
+    let place = tempfile::tempdir().unwrap();
+    let run = |line: &str| finish(&mut command(place.path(), line));
+    for name in [
+        "status",
+        "help",
+        "man",
+        "completions",
+        "check-config",
+        "improt",
+    ] {
+        // Only the server reads the file, and refuses this.
+        fs::write(place.path().join(name), "expect 3\n").unwrap();
+        for line in [name, &format!("{name} --port 1"), &format!("{name} -")] {
+            let refused = run(line);
+            assert_eq!(
+                refused.err,
+                "quorate: expect requires cluster-peers or discover\n"
+            );
+        }
+    }
+    // The server never took these.
+    run("help verify").expect(0, "Usage: quorate verify");
+    fs::write(place.path().join("verify"), "expect 3\n").unwrap();
+    run("verify").expect(1, "Usage: quorate verify");
+    let page = File::create(place.path().join("man")).unwrap();
+    // `--dir` and its missing value make a server fail at once.
+    finish(command(place.path(), "man --dir").stdout(page)).expect(1, "quorate man:");
+}
+
+#[test]
+fn files_may_begin_with_a_dash_or_be_standard_input() {
+    let place = tempfile::tempdir().unwrap();
+    let path = place.path().join("-old.rdb");
+    fs::write(&path, EMPTY_RDB).unwrap();
+    let line = "verify --user --help -old.rdb --tls --tls";
+    finish(&mut command(place.path(), line)).expect(0, "-old.rdb: 18 bytes");
+    let mut piped = command(place.path(), "verify -");
+    finish(piped.stdin(File::open(path).unwrap())).expect(0, "standard input: 18 bytes");
+}
+
+#[test]
+fn no_message_quotes_a_password() {
+    for line in [
+        "redis://:s3cret@127.0.0.1:1",
+        "improt redis://:s3cret@127.0.0.1:1",
+        "other redis://:s3cret@127.0.0.1:1",
+        "--port --requirepass s3cret",
+        "--requirepass=s3cret",
+        "--requirepass=\"s3cret",
+        "--pass s3cret verify f",
+        "verify f s3cret",
+        "verify f -a s3cret",
+        "verify f --pas s3cret",
+        "verify f --password=s3cret",
+        "verify f --pass:s3cret",
+        "verify f --passs3cret",
+        "verify f --tls=s3cret",
+        "verify redis://me:s3cret@127.0.0.1:1",
+        "verify redis://me:s3cret//more@127.0.0.1:1",
+        "backup f --from 127.0.0.1:1 --keep --pass=s3cret",
+        "export f --from rediz://:s3cret@127.0.0.1",
+        "import redis://:s3cret@127.0.0.1:1 --dir d",
+        "help redis://:s3cret@127.0.0.1:1",
+        "status me:s3cret@127.0.0.1",
+        "status redis://:s3cret@127.0.0.1:1 --json",
+        "check-config --discover nats://me:s3cret@127.0.0.1:1 --expect 1",
+    ] {
+        let outcome = quorate(line);
+        let said = format!("{}{}", outcome.out, outcome.err);
+        assert!(outcome.code != 0 && !said.is_empty(), "{line}");
+        assert!(!said.contains("s3cret"), "{line}: {said}");
+    }
+}
+
+#[test]
+fn a_closed_pipe_changes_no_exit_status() {
+    let server = Server::start(1, &[]);
+    server.wire().run("SET k v");
+    let (place, at) = (
+        tempfile::tempdir().unwrap(),
+        format!("127.0.0.1:{}", server.port()),
+    );
+    for (line, code) in [
+        ("--help", 0),
+        ("--version", 0),
+        ("help import", 0),
+        ("completions zsh", 0),
+        ("man", 0),
+        ("check-config", 0),
+        ("improt", 1),
+        ("verify missing", 1),
+        (&format!("status {at}"), 0),
+        (&format!("export --from {at} f.rdb"), 0),
+        (&format!("export --from {at} -"), 1),
+        (&format!("import f.rdb --to {at}"), 0),
+        (&format!("compare {at} {at}"), 0),
+        (&format!("cutover {at} {at}"), 1),
+        (&format!("backup --from {at} backups"), 0),
+        ("restore backups --dir data", 0),
+        ("verify f.rdb", 0),
+    ] {
+        // The write end of a socket that is shut down fails even if another test's child has inherited its peer.
+        let (closed, _peer) = std::os::unix::net::UnixStream::pair().unwrap();
+        closed.shutdown(std::net::Shutdown::Write).unwrap();
+        let closed = std::os::fd::OwnedFd::from(closed);
+        let mut command = command(place.path(), line);
+        command.stdout(closed.try_clone().unwrap()).stderr(closed);
+        assert_eq!(finish(&mut command).code, code, "{line}");
+    }
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    finish(command(place.path(), "man").stdout(full)).expect(1, "cannot write to standard output");
+}
+
+#[test]
+fn bash_completes_tools_options_and_directives() {
+    let place = tempfile::tempdir().unwrap();
+    fs::write(place.path().join("script"), quorate("completions bash").out).unwrap();
+    let complete = r#"source ./script; COMP_WORDS=(quorate "$@"); COMP_CWORD=$#
+        _quorate quorate "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo "${COMPREPLY[*]}""#;
+    for (line, expected) in [
+        ("imp", "import"),
+        ("import f --source-us", "--source-user"),
+        ("export --format j", "jsonl"),
+        ("a.conf --durab", "--durability"),
+        ("--durability h", "high"),
+        ("check-config a.conf --cluster-pe", "--cluster-peers"),
+        ("help cut", "cutover"),
+    ] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", complete, "bash"]).args(line.split(' '));
+        assert_eq!(
+            finish(bash.current_dir(&place)).out.trim(),
+            expected,
+            "{line}"
+        );
+    }
+    // The adaptations to the server's syntax still match what the generator writes.
+    let (zsh, fish) = (quorate("completions zsh"), quorate("completions fish"));
+    for part in ["'*--durability[", "{_quorate_commands; _files}", "\n(*)\n"] {
+        zsh.expect(0, part);
+    }
+    fish.expect(0, " man help\" -l durability");
+}
+
+#[test]
+fn there_is_a_man_page_for_the_server_and_each_tool() {
+    let place = tempfile::tempdir().unwrap();
+    finish(&mut command(place.path(), "man --dir man1")).expect(0, "");
+    let page = |name: &str| fs::read_to_string(place.path().join("man1").join(name)).unwrap();
+    let server = page("quorate.1");
+    assert_eq!(server, quorate("man").out);
+    assert!(server.contains(r"\-\-durability") && server.contains(r"quorate\-import(1)"));
+    for tool in TOOLS {
+        assert!(page(&format!("quorate-{tool}.1")).contains(&format!(".TH quorate-{tool} 1")));
+    }
+    assert_eq!(page("quorate-status.1"), quorate("man status").out);
+}

@@ -1,0 +1,170 @@
+//! `quorate status`. Where an answer is expected, the timeout is long enough for a busy machine.
+
+use std::net::TcpListener;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{Outcome, command, finish, quorate};
+use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
+
+/// The name of an earlier backup.
+const BACKUP: &str = "quorate-20200101T000000Z.rdb";
+
+fn parsed(outcome: &Outcome) -> Value {
+    serde_json::from_str(&outcome.out).unwrap_or_else(|_| panic!("{outcome:?}"))
+}
+
+fn through(cluster: &Cluster, node: usize, options: &str) -> Outcome {
+    let line = format!("status {} --timeout 30 {options}", cluster.address(node));
+    let mut command = command(Path::new("/"), &line);
+    cluster.beside(node, &mut command);
+    finish(&mut command)
+}
+
+/// Waits for a report with this exit status that `is_awaited` accepts.
+fn await_report(
+    cluster: &Cluster,
+    node: usize,
+    code: i32,
+    is_awaited: impl Fn(&Value) -> bool,
+) -> Value {
+    cluster.await_some(&format!("status {code}"), |cluster| {
+        let outcome = through(cluster, node, "--json");
+        Some(parsed(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
+    })
+}
+
+fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
+    let mut members = report["members"].as_array().unwrap().iter();
+    let found = members.find(|member| member["address"] == cluster.address(node));
+    found.unwrap_or(&Value::Null)
+}
+
+#[test]
+fn a_single_node_with_a_password_tls_and_a_backup() {
+    let (certificates, tls_port) = (Certificates::new(), free_port());
+    let backups = tempfile::tempdir().unwrap();
+    std::fs::write(backups.path().join(BACKUP), "data").unwrap();
+    let tls = certificates.arguments(tls_port);
+    let mut args: Vec<&str> = tls.iter().map(String::as_str).collect();
+    args.extend(["--requirepass", "pw", "--backup-dir"]);
+    args.push(backups.path().to_str().unwrap());
+    let server = Server::start(1, &args);
+    let at = format!("127.0.0.1:{}", server.port());
+    let status = |line: String| quorate(&format!("status --timeout 30 {line}"));
+
+    let mut report = Value::Null;
+    eventually("a backup", || {
+        report = parsed(&status(format!("{at} --pass pw --json")));
+        report["backup"]["last_bytes"].as_u64() > Some(0)
+    });
+    let (backup, node) = (&report["backup"], &report["members"][0]);
+    let expected = json!({
+        "health": "healthy", "problems": [], "notes": [], "leader": at,
+        "cluster_id": report["cluster_id"].as_str().unwrap(),
+        "term": report["term"].as_u64().unwrap(),
+        "committed_index": report["committed_index"].as_u64().unwrap(),
+        "members": [{
+            "id": node["id"].as_str().unwrap(), "address": at, "role": "leader", "zone": null,
+            "reachable": true, "version": env!("CARGO_PKG_VERSION"),
+            "lag_entries": node["lag_entries"].as_u64().unwrap(),
+            "applied_index": node["applied_index"].as_u64().unwrap(),
+        }],
+        "backup": {
+            "last_time": backup["last_time"].as_u64().unwrap(),
+            "last_age_seconds": backup["last_age_seconds"].as_u64().unwrap(),
+            "last_bytes": backup["last_bytes"], "failing": false,
+        },
+    });
+    assert_eq!(report, expected);
+
+    let file = |name| certificates.path(name);
+    let (ca, cert, key) = (file("ca.pem"), file("client.pem"), file("client.key"));
+    let url = format!("rediss://default:pw@127.0.0.1:{tls_port}");
+    let secured = status(format!("{url} --cacert {ca} --cert {cert} --key {key}"));
+    secured.expect(0, &format!("health:  healthy\nleader:  {at}"));
+    let mut from_environment = command(backups.path(), &format!("status {at} --timeout 30"));
+    finish(from_environment.env("REDISCLI_AUTH", "pw")).expect(0, " ago, ");
+    status(at.clone()).expect(1, "NOAUTH");
+    status(format!("{at} --pass other")).expect(1, "authentication failed");
+}
+
+#[test]
+fn a_cluster_from_healthy_to_unavailable() {
+    let backups = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::together(4, 1, &[]);
+    let peers = cluster.peers(3);
+    cluster.start(3, &["--join", &cluster.address(0)]);
+    cluster.connect(3);
+    let joining = await_report(&cluster, 3, 4, |_| true);
+    assert!(
+        joining["problems"][0].to_string().contains("not joined"),
+        "{joining}"
+    );
+
+    let folder = backups.path().to_str().unwrap();
+    cluster.start(0, &["--cluster-peers", &peers]);
+    cluster.start(1, &["--cluster-peers", &peers]);
+    cluster.start(2, &["--cluster-peers", &peers, "--witness", "yes"]);
+    cluster.wait_for_all(4);
+    let learner = format!("RAFT DEMOTE {}", cluster.address(3));
+    cluster.await_some("a learner", |cluster| {
+        (cluster.ask(0, &learner) == Some(ok())).then_some(())
+    });
+    for node in 0..4 {
+        let report = await_report(&cluster, node, 0, |report| {
+            member(report, &cluster, 3)["role"] == "learner"
+                && (0..4).all(|node| member(report, &cluster, node)["lag_entries"] == 0)
+        });
+        assert_eq!(member(&report, &cluster, 2)["role"], "witness");
+        assert_eq!(report["backup"], Value::Null);
+    }
+
+    cluster.kill(3);
+    let report = await_report(&cluster, cluster.follower(), 3, |report| {
+        report["problems"] == json!([format!("{} is unreachable", cluster.address(3))])
+    });
+    assert_eq!(report["health"], "degraded");
+    assert_eq!(member(&report, &cluster, 3)["reachable"], false);
+    // Only the learner knows of this backup.
+    std::fs::write(backups.path().join(BACKUP), "").unwrap();
+    cluster.start(3, &["--backup-dir", folder]);
+    await_report(&cluster, 0, 0, |report| {
+        report["backup"]["last_time"].is_u64()
+    });
+
+    cluster.kill(1);
+    cluster.kill(2);
+    let report = await_report(&cluster, 0, 4, |_| true);
+    assert_eq!(
+        (&report["health"], &report["leader"]),
+        (&json!("unavailable"), &Value::Null)
+    );
+    assert_eq!(member(&report, &cluster, 1)["reachable"], false);
+    // A stopped process accepts connections, and never answers.
+    cluster.pause(3);
+    cluster.await_some("a report without the learner", |cluster| {
+        let outcome = through(cluster, 0, "--timeout 0.3");
+        let late = format!("cannot ask {}: no answer within", cluster.address(3));
+        (outcome.code == 4 && outcome.out.contains(&late)).then_some(())
+    });
+}
+
+#[test]
+fn servers_that_are_absent_silent_or_redis() {
+    quorate("status 127.0.0.1:1").expect(2, "127.0.0.1:1: Connection refused");
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = silent.local_addr().unwrap();
+    let outcome = quorate(&format!("status {at} --timeout 0.1 --json"));
+    let expected = json!({
+        "health": "unreachable", "problems": [format!("{at}: no answer within 100ms")], "notes": [],
+        "cluster_id": null, "term": null, "committed_index": null, "leader": null, "members": [], "backup": null,
+    });
+    assert_eq!((outcome.code, parsed(&outcome)), (2, expected));
+    quorate(&format!("status {at} --timeout nan")).expect(1, "--timeout");
+
+    let redis = Redis::start();
+    let line = format!("status 127.0.0.1:{} --timeout 30", redis.port());
+    quorate(&line).expect(1, "not a quorate server, but Redis");
+}
