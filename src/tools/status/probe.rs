@@ -12,6 +12,10 @@ use crate::tools::output::redacted;
 /// A cluster has fewer members. This bounds the threads, whatever a server claims.
 const MEMBERS_MAX: usize = 64;
 
+/// After a restart without a quorum, a member answers as a new node does.
+pub const NOT_JOINED: &str =
+    "the node has not joined a cluster, or has found no leader since it started";
+
 /// What one node says.
 pub struct Answer {
     pub info: Info,
@@ -24,7 +28,7 @@ pub struct Answer {
 pub enum Silence {
     /// No connection, or no reply in time.
     Unreachable(String),
-    /// It runs, but has not joined its cluster.
+    /// It runs, but does not know its cluster yet.
     Joining(String),
     /// It refuses the credentials, or is another server.
     Refused(String),
@@ -126,8 +130,7 @@ fn ask_all(
     let deadline = Instant::now() + timeout;
     let start = |endpoint: &Endpoint| {
         let ((sender, receiver), endpoint) = (mpsc::channel(), endpoint.clone());
-        // The deadline comes first, so a timeout always has the same message.
-        let work = move || drop(sender.send(ask(&endpoint, 2 * timeout, are_members)));
+        let work = move || drop(sender.send(ask(&endpoint, timeout, are_members)));
         std::thread::Builder::new().spawn(work).map(|_| receiver)
     };
     let pending: Vec<_> = endpoints.iter().map(start).collect();
@@ -146,14 +149,27 @@ fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer
     let named = |why: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {why}"));
     let broken = |error: io::Error| Silence::Unreachable(named(&error));
     let refused = |what: &str, why: String| match why.starts_with("LOADING this node") {
-        true => Silence::Joining(named(&"this node has not joined its cluster yet")),
+        true => Silence::Joining(named(&NOT_JOINED)),
         false => Silence::Refused(named(&format!("{what}: {why}"))),
     };
-    let mut remote = endpoint.open(timeout).map_err(broken)?;
-    let login = endpoint.authenticate(&mut remote).map_err(broken)?;
-    let login = login.map_err(|why| refused("authentication failed", why));
+    // The caller's deadline comes first, so a silent node always gets the same message.
+    let open = || endpoint.open(2 * timeout).map_err(broken);
+    let mut remote = open()?;
+    remote.set_timeout(Some(timeout / 2)).map_err(broken)?;
+    let login = match endpoint.authenticate(&mut remote) {
+        // A node that has no password of its own holds `AUTH` until it knows the cluster's users, but answers `INFO`.
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            remote = open()?;
+            Err(Silence::Unreachable(named(&"no answer to AUTH")))
+        }
+        login => {
+            remote.set_timeout(Some(2 * timeout)).map_err(broken)?;
+            let login = login.map_err(broken)?;
+            login.map_err(|why| refused("authentication failed", why))
+        }
+    };
     // A witness has its own users, and may need no password.
-    if !is_member {
+    if !is_member && matches!(login, Err(Silence::Refused(_))) {
         login.clone()?;
     }
     let info = match remote.call(&["INFO"]).map_err(broken)?.ok() {

@@ -1,6 +1,6 @@
 //! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
 
-use super::probe::{Answer, Answers, MemberLine, Silence};
+use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
 
 /// The verdict. Its number is the exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -84,8 +84,7 @@ impl Report {
             ..Report::default()
         };
         if view.members().next().is_none() {
-            let why = "this node has not joined its cluster yet";
-            report.problems.push(why.into());
+            report.problems.push(NOT_JOINED.into());
         } else if report.leader.is_none() {
             let why = "no leader with a quorum: writes are blocked";
             report.problems.push(why.into());

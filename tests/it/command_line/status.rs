@@ -103,6 +103,11 @@ fn a_cluster_from_healthy_to_unavailable() {
         "{joining}"
     );
 
+    // It answers no `AUTH` yet.
+    cluster.await_some("a report despite a password", |cluster| {
+        (through(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
+    });
+
     let folder = backups.path().to_str().unwrap();
     cluster.start(0, &["--cluster-peers", &peers]);
     cluster.start(1, &["--cluster-peers", &peers]);
