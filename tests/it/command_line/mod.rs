@@ -146,6 +146,29 @@ fn files_may_begin_with_a_dash_or_be_standard_input() {
 }
 
 #[test]
+fn a_password_comes_from_the_option_then_the_url_then_the_environment() {
+    let server = Server::start(1, &["--requirepass", "-pw"]);
+    let at = format!("127.0.0.1:{}", server.port());
+    for (line, source, target, code) in [
+        (format!("{at} {at}"), "-pw", "-pw", 0),
+        (format!("{at} {at}"), "other", "-pw", 1),
+        (format!("{at} {at}"), "-pw", "other", 1),
+        (format!("redis://:-pw@{at} {at}"), "other", "-pw", 0),
+        (
+            format!("{at} redis://:other@{at} --pass -pw"),
+            "-pw",
+            "other",
+            0,
+        ),
+    ] {
+        let mut compare = command(Path::new("/"), &format!("compare {line}"));
+        compare.envs([("QUORATE_SOURCE_AUTH", source), ("REDISCLI_AUTH", target)]);
+        let part = ["all the same", "authentication failed"][code as usize];
+        finish(&mut compare).expect(code, part);
+    }
+}
+
+#[test]
 fn no_message_quotes_a_password() {
     for line in [
         "redis://:s3cret@127.0.0.1:1",
