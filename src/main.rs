@@ -2,6 +2,7 @@
 
 mod mimalloc;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
             is_confirmed,
         }) => return recover(&config, is_confirmed),
         Ok(Startup::Print(text)) => {
-            print!("{text}");
+            let _ = write!(io::stdout(), "{text}");
             return ExitCode::SUCCESS;
         }
         Err(error) => return fail(&error),
@@ -65,7 +66,8 @@ fn recover(config: &Config, is_confirmed: bool) -> ExitCode {
     });
     match recovered {
         Ok(text) => {
-            println!("{text}");
+            // A closed pipe does not undo it.
+            let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
         }
         Err(error) => fail(&error),
@@ -73,7 +75,7 @@ fn recover(config: &Config, is_confirmed: bool) -> ExitCode {
 }
 
 fn fail(error: &Fatal) -> ExitCode {
-    eprintln!("quorate: {error}");
+    let _ = writeln!(io::stderr(), "quorate: {error}");
     ExitCode::FAILURE
 }
 

@@ -3,8 +3,8 @@
 //! While the cluster follows a source, its leader presents itself as a replica of that source. The other nodes stay
 //! replicas of the leader, as in a chain of Redis servers.
 
-use crate::config::redact;
 use crate::catalog::{Phase, Source};
+use crate::config::redact;
 use crate::metrics::Fields;
 use crate::resp::Reply;
 

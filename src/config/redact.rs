@@ -1,6 +1,7 @@
 //! Which settings hold secrets, and how values appear in messages and replies without them.
 
 use std::borrow::Cow;
+use std::path::{Path, PathBuf};
 
 use super::words;
 
@@ -102,6 +103,65 @@ pub(super) fn may_begin_secret(word: &str) -> bool {
     word.contains("://")
         || redact(word) != word
         || names.any(|name| is_secret(name.trim_start_matches('-').as_bytes()))
+}
+
+/// A message without the passwords that it quotes from `args`: those in URLs, and those of misplaced options.
+pub fn redact_arguments(message: &str, args: &[String]) -> String {
+    let mut message = message.to_string();
+    // A password is replaced only with its context, as it may be as short as a letter.
+    let mut hide = |before: &str, secret: &str, after: &str| {
+        for shown in [secret, words::quote(secret).trim_matches('"')] {
+            for quote in ["", "\""].iter().filter(|_| !secret.is_empty()) {
+                let quoted = format!("{before}{quote}{shown}{quote}{after}");
+                message = message.replace(&quoted, &format!("{before}***{after}"));
+            }
+        }
+    };
+    for (at, arg) in args.iter().enumerate() {
+        if let Some(password) = url_password(arg) {
+            hide("", password, "@");
+            // A path collapses repeated slashes.
+            hide(
+                "",
+                &Path::new(password)
+                    .components()
+                    .collect::<PathBuf>()
+                    .to_string_lossy(),
+                "@",
+            );
+        }
+        for name in ["pass=", "password=", "secret="] {
+            hide(
+                name,
+                arg.split_once(name).map_or("", |(_, value)| value),
+                "",
+            );
+        }
+        if let (Some(name), Some(value)) = (arg.strip_prefix("--"), args.get(at + 1))
+            && (name.ends_with("pass") || is_secret(name.as_bytes()))
+        {
+            hide(&format!("{arg} "), value, "");
+        }
+    }
+    message
+}
+
+/// The password in `[SCHEME://][USER:]PASSWORD@HOST`, even if the scheme is misspelled.
+fn url_password(arg: &str) -> Option<&str> {
+    let (head, host) = arg.rsplit_once('@')?;
+    match head.split_once(":/") {
+        Some((_, login)) => {
+            let login = login.trim_start_matches('/');
+            Some(
+                login
+                    .split_once(':')
+                    .map_or(login, |(_, password)| password),
+            )
+        }
+        // `host:port@peerport` has none.
+        None if host.split([',', ' ']).next()?.parse::<u16>().is_ok() => None,
+        None => Some(head.split_once(':')?.1),
+    }
 }
 
 #[cfg(test)]

@@ -138,3 +138,21 @@ fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
     assert!(config.set(&[("discover", &shown)]).unwrap().own.is_empty());
     assert_eq!(config.rewritten(line), line);
 }
+
+#[test]
+fn only_passwords_are_redacted() {
+    for (line, expected) in [
+        ("redis://me:e@h:1", "redis://me:***@h:1"),
+        ("redis://p@ss@h", "redis://***@h"),
+        ("redis:/:a/b@h", "redis:/:***@h"),
+        ("me:pw@h:1", "me:***@h:1"),
+        ("redis://h?password=pw", "redis://h?password=***"),
+        ("--port --requirepass e", "--port --requirepass ***"),
+        ("a:1@2,b:1@2,c:1 /run/a@b", "a:1@2,b:1@2,c:1 /run/a@b"),
+    ] {
+        assert_eq!(
+            super::redact_arguments(line, &super::words::split(line).unwrap()),
+            expected
+        );
+    }
+}

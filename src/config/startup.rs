@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Fatal;
 
-use super::directive::is_secret;
 use super::file::{Reader, Rename};
 use super::help;
+use super::redact::redact_arguments;
 use super::settings::Config;
 use super::words;
 
@@ -77,7 +77,7 @@ impl Config {
                 .map_err(|error| Fatal::io("reading the configuration from", "stdin", error))
         });
         startup.map_err(|error| match error {
-            Fatal::Setup(text) => Fatal::Setup(redact(&text, args)),
+            Fatal::Setup(text) => Fatal::Setup(redact_arguments(&text, args)),
             other => other,
         })
     }
@@ -205,65 +205,6 @@ impl CommandLine {
         if let Some((_, values)) = self.options.last_mut() {
             values.push(word.into());
         }
-    }
-}
-
-/// A message without the passwords that it quotes from `args`: those in URLs, and those of misplaced options.
-pub fn redact(message: &str, args: &[String]) -> String {
-    let mut message = message.to_string();
-    // A password is replaced only with its context, as it may be as short as a letter.
-    let mut hide = |before: &str, secret: &str, after: &str| {
-        for shown in [secret, words::quote(secret).trim_matches('"')] {
-            for quote in ["", "\""].iter().filter(|_| !secret.is_empty()) {
-                let quoted = format!("{before}{quote}{shown}{quote}{after}");
-                message = message.replace(&quoted, &format!("{before}***{after}"));
-            }
-        }
-    };
-    for (at, arg) in args.iter().enumerate() {
-        if let Some(password) = url_password(arg) {
-            hide("", password, "@");
-            // A path collapses repeated slashes.
-            hide(
-                "",
-                &Path::new(password)
-                    .components()
-                    .collect::<PathBuf>()
-                    .to_string_lossy(),
-                "@",
-            );
-        }
-        for name in ["pass=", "password=", "secret="] {
-            hide(
-                name,
-                arg.split_once(name).map_or("", |(_, value)| value),
-                "",
-            );
-        }
-        if let (Some(name), Some(value)) = (arg.strip_prefix("--"), args.get(at + 1))
-            && (name.ends_with("pass") || is_secret(name.as_bytes()))
-        {
-            hide(&format!("{arg} "), value, "");
-        }
-    }
-    message
-}
-
-/// The password in `[SCHEME://][USER:]PASSWORD@HOST`, even if the scheme is misspelled.
-fn url_password(arg: &str) -> Option<&str> {
-    let (head, host) = arg.rsplit_once('@')?;
-    match head.split_once(":/") {
-        Some((_, login)) => {
-            let login = login.trim_start_matches('/');
-            Some(
-                login
-                    .split_once(':')
-                    .map_or(login, |(_, password)| password),
-            )
-        }
-        // `host:port@peerport` has none.
-        None if host.split([',', ' ']).next()?.parse::<u16>().is_ok() => None,
-        None => Some(head.split_once(':')?.1),
     }
 }
 
@@ -407,21 +348,6 @@ mod tests {
             (("expect", "3"), "expect requires cluster-peers or discover"),
         ] {
             assert_eq!(read(&[pairs]).unwrap_err(), expected);
-        }
-    }
-
-    #[test]
-    fn only_passwords_are_redacted() {
-        for (line, expected) in [
-            ("redis://me:e@h:1", "redis://me:***@h:1"),
-            ("redis://p@ss@h", "redis://***@h"),
-            ("redis:/:a/b@h", "redis:/:***@h"),
-            ("me:pw@h:1", "me:***@h:1"),
-            ("redis://h?password=pw", "redis://h?password=***"),
-            ("--port --requirepass e", "--port --requirepass ***"),
-            ("a:1@2,b:1@2,c:1 /run/a@b", "a:1@2,b:1@2,c:1 /run/a@b"),
-        ] {
-            assert_eq!(redact(line, &args(line)), expected);
         }
     }
 

@@ -103,6 +103,21 @@ fn source(word: &str, own: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     }
 }
 
+/// A source, and its name for the log.
+type Named = (String, Box<dyn Discover>);
+
+/// The sources of the setting `discover`. None is asked yet.
+///
+/// # Errors
+/// What is wrong with one.
+pub(crate) fn sources(words: &[String], own: &NodeAddress) -> Result<Vec<Named>, String> {
+    let sources = words.iter().zip(1..).map(|(word, number)| {
+        let invalid = |why| format!("invalid discover source {number}: {why}");
+        Ok((redact(word).into(), source(word, own).map_err(invalid)?))
+    });
+    sources.collect()
+}
+
 /// The addresses, as they are known. The thread that looks for them ends with it.
 pub struct Finder(Arc<Mutex<Found>>);
 
@@ -119,11 +134,7 @@ impl Finder {
     /// # Errors
     /// What is wrong with one, or there can be no thread.
     pub fn start(words: &[String], own: &NodeAddress) -> Result<Finder, String> {
-        let sources = words.iter().zip(1..).map(|(word, number)| {
-            let invalid = |why| format!("invalid discover source {number}: {why}");
-            Ok((redact(word).into(), source(word, own).map_err(invalid)?))
-        });
-        let sources: Vec<(String, Box<dyn Discover>)> = sources.collect::<Result<_, String>>()?;
+        let sources = sources(words, own)?;
         let found = Arc::new(Mutex::new(Found::default()));
         let (shared, own) = (Arc::downgrade(&found), own.clone());
         let failed = |error: io::Error| format!("cannot spawn the discovery thread: {error}");
@@ -145,11 +156,7 @@ impl Finder {
 }
 
 /// Looks until nobody has the list any more.
-fn look(
-    mut sources: Vec<(String, Box<dyn Discover>)>,
-    shared: &Weak<Mutex<Found>>,
-    own: &NodeAddress,
-) {
+fn look(mut sources: Vec<Named>, shared: &Weak<Mutex<Found>>, own: &NodeAddress) {
     let mut said: Vec<Result<BTreeSet<NodeAddress>, String>> =
         vec![Ok(BTreeSet::new()); sources.len()];
     let mut known: Vec<BTreeSet<NodeAddress>> = vec![BTreeSet::new(); sources.len()];

@@ -7,7 +7,7 @@ use std::fmt;
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::sync::OnceLock;
 
-use crate::config::redact;
+use crate::config::redact_arguments;
 
 /// The command line, whose passwords are redacted from standard error.
 static ARGS: OnceLock<Vec<String>> = OnceLock::new();
@@ -38,7 +38,7 @@ pub fn redact_passwords_of(args: &[String]) {
 
 /// The text without the passwords of the command line.
 pub fn redacted(text: &str) -> String {
-    redact(text, ARGS.get().map_or(&[], Vec::as_slice))
+    redact_arguments(text, ARGS.get().map_or(&[], Vec::as_slice))
 }
 
 pub fn out(bytes: &[u8]) {

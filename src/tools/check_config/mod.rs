@@ -9,6 +9,7 @@
 
 mod machine;
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -116,7 +117,7 @@ fn warnings(config: &Config) -> Vec<String> {
     if plan.place.starts_with("s3://") {
         return warnings;
     }
-    let place = redact(&plan.place, std::slice::from_ref(&plan.place));
+    let place = redact(&plan.place);
     if place.contains("://") {
         warnings.push(format!(
             "backup-dir {place} is taken as a local directory: only s3:// is a URL"
@@ -167,14 +168,26 @@ fn http(config: &Config) -> Result<(), String> {
         let settings = Settings::of(config).without_client_certificates();
         settings.server()?;
     }
+    let mut listens = config.http_bind().is_empty();
     for host in config.http_bind() {
-        let listened = machine::resolve(host, port).and_then(machine::can_listen);
-        listened.map_err(|error| {
-            let advice = advice(&error);
-            format!("cannot listen for HTTP on {host}, port {port}: {error}{advice}")
-        })?;
+        let optional = host.strip_prefix('-');
+        let address = machine::resolve(optional.unwrap_or(host), port);
+        let is_unknown = address.is_err();
+        match address.and_then(machine::can_listen) {
+            Ok(()) => listens = true,
+            Err(error)
+                if optional.is_some()
+                    && (is_unknown || error.kind() == ErrorKind::AddrNotAvailable) => {}
+            Err(error) => {
+                let advice = advice(&error);
+                return Err(format!(
+                    "cannot listen for HTTP on {host}, port {port}: {error}{advice}"
+                ));
+            }
+        }
     }
-    Ok(())
+    let none = "none of the http-bind addresses exists on this machine: use one that does";
+    listens.then_some(()).ok_or_else(|| none.into())
 }
 
 fn directory(config: &Config) -> Result<(), String> {
@@ -249,10 +262,7 @@ fn discover(config: &Config) -> Result<(), String> {
     let Ok(Some(own)) = own_address(config) else {
         return Ok(());
     };
-    for word in config.discover() {
-        discovery::source(word, &own).map_err(|why| redact(&why, config.discover()))?;
-    }
-    Ok(())
+    discovery::sources(config.discover(), &own).map(drop)
 }
 
 /// A node starts with an invalid bucket URL, but every backup then fails.
@@ -261,5 +271,5 @@ fn backup_location(config: &Config) -> Result<(), String> {
         return Ok(());
     };
     let location = Location::at(&plan.place).map(drop);
-    location.map_err(|why| redact(&format!("backup-dir: {why}"), &[plan.place]))
+    location.map_err(|why| format!("backup-dir: {why}"))
 }

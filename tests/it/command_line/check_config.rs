@@ -47,6 +47,7 @@ fn it_refuses_what_a_start_refuses_in_the_same_words() {
         "--bind -192.0.2.1",
         "--bind -192.0.2.1 127.0.0.1 --cluster-secret s",
         "--http-port PORT --http-bind 192.0.2.1",
+        "--http-port PORT --http-bind -192.0.2.1",
         "--http-port PORT --http-tls yes",
         &format!("--tls-port PORT {tls}"),
         &format!("--tls-cluster yes {tls}"),

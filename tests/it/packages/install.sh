@@ -15,6 +15,9 @@ cp "$3" "$2/root/unit.py"
 # Nothing of this machine is to start it.
 rm -rf "$2/root/run/systemd/system"
 chroot "$2/root" dpkg -i /package.deb
+for file in man/man1/quorate.1.gz bash-completion/completions/quorate doc/quorate/alerts.yml; do
+    dpkg-deb --contents "$1" | grep "usr/share/$file"
+done
 python=$(python3 -c 'import sys; print(sys.executable)')
 chroot "$2/root" unshare --mount "$python" /unit.py
 # The script of an upgrade keeps the rewritten file, and the server's access to it.
