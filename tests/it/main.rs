@@ -30,6 +30,7 @@ mod flow;
 #[path = "../history/mod.rs"]
 mod history;
 mod http;
+mod installs;
 mod large_values;
 mod later_releases;
 mod lifecycle;

@@ -92,8 +92,14 @@ fn a_running_node_shows_no_secret() {
         eventually(&line, || node.output().contains(&line));
     }
     // A URL in the place of the host. The slow log has arguments as they were sent.
-    assert_eq!(connection.ask("CONFIG SET slowlog-log-slower-than -1"), ok());
-    assert_eq!(connection.ask("REPLICAOF redis://:s3cret@127.0.0.1 1"), ok());
+    assert_eq!(
+        connection.ask("CONFIG SET slowlog-log-slower-than -1"),
+        ok()
+    );
+    assert_eq!(
+        connection.ask("REPLICAOF redis://:s3cret@127.0.0.1 1"),
+        ok()
+    );
     eventually("the refusal", || node.output().contains("not a URL"));
     for line in [
         "ROLE",

@@ -1,0 +1,119 @@
+//! Builds as users make them, outside the checkout: none sees its `.cargo`, and only one its `[patch]`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::kit::{Node, bulk, field, ok};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// What a crate that embeds a node starts with.
+const DEPENDENT: &str = r#"
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let node = quorate::Node::builder().dir("data").start()?;
+    node.execute(["SET", "greeting", "hello"]).wait()?;
+    println!("{:?}", node.execute(["GET", "greeting"]).wait()?.as_str());
+    Ok(node.stop().wait()?)
+}
+"#;
+
+/// A folder to build in, on a machine without git.
+struct Place(tempfile::TempDir);
+
+impl Place {
+    fn new() -> Place {
+        let place = Place(tempfile::tempdir().unwrap());
+        let git = "mkdir bin && printf '#!/bin/sh\\ntouch %s/git-was-run\\nexit 127\\n' \"$PWD\" >bin/git \
+                   && chmod +x bin/git";
+        place.run(Command::new("sh").args(["-c", git]));
+        place
+    }
+
+    fn join(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Answers the command's output.
+    fn run(&self, command: &mut Command) -> String {
+        let output = command.current_dir(self.0.path()).output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{command:?}:\n{errors}");
+        assert!(!self.join("git-was-run").exists(), "{command:?} ran git");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Unoptimized, and with one target directory, so that the dependencies are built once.
+    fn cargo(&self, args: &[&str]) -> String {
+        let path = std::env::var("PATH").unwrap();
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(args).env_remove("CFLAGS");
+        for setting in [
+            "debug=false",
+            "package.\"*\".opt-level=0",
+            "package.\"*\".debug=false",
+        ] {
+            cargo.args(["--config", &format!("profile.dev.{setting}")]);
+        }
+        cargo.env("PATH", format!("{}:{path}", self.join("bin").display()));
+        cargo.env("CARGO_INCREMENTAL", "0");
+        self.run(cargo.env("CARGO_TARGET_DIR", self.join("target")))
+    }
+
+    /// Runs `cargo install`, and checks that the server serves and counts its memory.
+    fn install(&self, root: &str, args: &[&str]) {
+        self.cargo(&[&["install", "--debug", "--root", root], args].concat());
+        let (binary, data) = (
+            self.join(root).join("bin/quorate"),
+            self.join(root).join("data"),
+        );
+        let args = ["--cores", "1", "--maxmemory", "20mb"];
+        let mut node = Node::start_prepared(&binary, &data, &args, |_| {});
+        let mut connection = node.connect();
+        assert_eq!(connection.ask("SET greeting hello"), ok());
+        assert_eq!(
+            connection.ask("EVAL return(redis.call('GET','greeting')) 0"),
+            bulk("hello")
+        );
+        let info = connection.ask("INFO memory").text();
+        let used: u64 = field(&info, "used_memory").unwrap().parse().unwrap();
+        assert!(used < 20 << 20, "{used}");
+        node.stop();
+    }
+}
+
+/// The arguments of the README's `cargo install`.
+fn readme_arguments(url: &str) -> Vec<String> {
+    let readme = fs::read_to_string(Path::new(ROOT).join("README.md")).unwrap();
+    let lines = readme.lines();
+    let lines: Vec<_> = lines
+        .filter_map(|line| line.strip_prefix("cargo install "))
+        .collect();
+    assert_eq!(lines.len(), 1);
+    let words = lines[0].split_whitespace().take_while(|word| *word != "#");
+    words.map(|word| word.replace("\"$URL\"", url)).collect()
+}
+
+#[test]
+#[ignore = "for --long: it builds the crate three times"]
+fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
+    let place = Place::new();
+    // It installs the last commit, not the working tree.
+    let args = readme_arguments(&format!("file://{ROOT}"));
+    place.install("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
+
+    let manifest = format!("--manifest-path={ROOT}/Cargo.toml");
+    place.cargo(&["package", "--no-verify", "--allow-dirty", &manifest]);
+    let name = format!("quorate-{}", env!("CARGO_PKG_VERSION"));
+    place.run(Command::new("tar").args(["-xf", &format!("target/package/{name}.crate")]));
+    place.install("from-package", &["--locked", "--path", &name]);
+
+    fs::create_dir_all(place.join("dependent/src")).unwrap();
+    fs::write(place.join("dependent/src/main.rs"), DEPENDENT).unwrap();
+    let manifest = format!(
+        "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\nquorate = {{ path = '../{name}' }}\n"
+    );
+    fs::write(place.join("dependent/Cargo.toml"), manifest).unwrap();
+    let said = place.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
+    assert_eq!(said, "Some(\"hello\")\n");
+}
