@@ -76,6 +76,7 @@ mod tests {
         assert_eq!(placed("", 8, None), (8, 8));
         assert_eq!(placed("", 2, None), (1, 0));
         assert_eq!(placed("", 64, Some(4.9)), (4, 0));
+        assert_eq!(placed("", 64, Some(2.0)), (1, 0));
         assert_eq!(placed("", 64, Some(0.25)), (1, 0));
         assert_eq!(placed("", 4, Some(16.0)), (4, 4));
         assert_eq!(placed("", 384, None), (CORES_MAX, 0));

@@ -116,7 +116,15 @@ pub fn choose<T>(
     wanted: Option<Backend>,
     mut start: impl FnMut(Backend) -> Result<T, Unavailable>,
 ) -> Result<T, String> {
-    let started = match (wanted, start(wanted.unwrap_or_default())) {
+    let first = match wanted {
+        Some(backend) => start(backend),
+        // Only an explicit choice risks the process.
+        None => is_uring_fatal()
+            .map_err(|error| io::Error::other(format!("cannot probe the seccomp filter: {error}")))
+            .map_err(|error| Unavailable(Backend::Uring, error))
+            .and_then(|_| start(Backend::Uring)),
+    };
+    let started = match (wanted, first) {
         (None, Err(why)) => start(Backend::Epoll).inspect(|_| {
             tracing::warn!("falling back to epoll: {why}");
         }),
@@ -144,7 +152,7 @@ fn with_memory<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
 
 /// Finds the refusals that trying io_uring would wait for, or not survive.
 fn check_uring() -> io::Result<()> {
-    if is_uring_fatal() {
+    if is_uring_fatal().unwrap_or(false) {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
     }
     if rlimits::locked_bytes_max() < MEMLOCK_BYTES_MIN {
@@ -155,13 +163,19 @@ fn check_uring() -> io::Result<()> {
 
 /// Whether a seccomp filter kills whoever calls io_uring, as systemd's `SystemCallFilter` does by
 /// default. A child process tries it, once, and only under a filter.
-fn is_uring_fatal() -> bool {
+///
+/// # Errors
+/// When there can be no child.
+fn is_uring_fatal() -> io::Result<bool> {
     static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments
     // that have no effect. The parent passes a pointer to a local.
     let probe = || unsafe {
         // No signal at its exit: an application's handling of SIGCHLD cannot take its status.
         let child = libc::syscall(libc::SYS_clone, 0usize, 0usize, 0usize, 0usize, 0usize);
+        if child < 0 {
+            return Err(io::Error::last_os_error());
+        }
         if child == 0 {
             libc::prctl(libc::PR_SET_DUMPABLE, 0usize);
             libc::signal(libc::SIGSYS, libc::SIG_DFL);
@@ -175,13 +189,16 @@ fn is_uring_fatal() -> bool {
             libc::_exit(0);
         }
         let mut status = 0;
-        while child > 0
-            && libc::waitpid(child as libc::pid_t, &mut status, libc::__WALL) < 0
+        while libc::waitpid(child as libc::pid_t, &mut status, libc::__WALL) < 0
             && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
         {}
-        libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGSYS
+        Ok(libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGSYS)
     };
     // SAFETY: it takes no memory.
     let is_filtered = unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0;
-    is_filtered && *IS_FATAL.get_or_init(probe)
+    match IS_FATAL.get() {
+        _ if !is_filtered => Ok(false),
+        Some(is_fatal) => Ok(*is_fatal),
+        None => probe().map(|is_fatal| *IS_FATAL.get_or_init(|| is_fatal)),
+    }
 }

@@ -98,10 +98,9 @@ fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
         remote.any_woken.store(true, Ordering::Release);
         return remote.thread.unpark();
     }
-    // The executor has ended. A task is not `Send`, so only its own thread may drop it.
-    if thread::current().id() != remote.thread.id() {
-        std::mem::forget(runnable);
-    }
+    // The executor has ended. As with glommio, the task is leaked: whoever wakes it may be another thread,
+    // or hold a borrow that its destructors need.
+    std::mem::forget(runnable);
 }
 
 fn next(remote: &Remote) -> Option<Runnable> {
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_outlives_the_executor_is_dropped_on_its_own_thread_only() {
+    fn a_task_that_outlives_the_executor_is_not_dropped_by_its_waker() {
         let held = Rc::new(());
         let wait = |receiver: oneshot::Receiver<()>| {
             let held = held.clone();
@@ -196,10 +195,8 @@ mod tests {
         };
         let ((near, first), (far, second)) = (oneshot::channel(), oneshot::channel());
         run(async { [first, second].map(wait) });
-        assert_eq!(Rc::strong_count(&held), 3);
         drop(near);
-        assert_eq!(Rc::strong_count(&held), 2);
         thread::spawn(move || drop(far)).join().unwrap();
-        assert_eq!(Rc::strong_count(&held), 2);
+        assert_eq!(Rc::strong_count(&held), 3);
     }
 }

@@ -386,20 +386,16 @@ mod tests {
             // With its backlog full, a listener neither answers nor refuses: the socket must not stay behind.
             let deaf = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
             let deaf = deaf.local_addr().map(|address| (deaf, address)).unwrap();
-            let nowhere = Stream::connect(deaf.1);
-            let _ = within(Duration::from_millis(5), nowhere).await;
-            let sockets = || {
-                let open = std::fs::read_dir("/proc/self/fd").unwrap();
-                let links = open.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok());
-                links.count()
-            };
-            let before = sockets();
             for _ in 0..20 {
-                let nowhere = Stream::connect(deaf.1);
-                let _ = within(Duration::from_millis(2), nowhere).await;
+                let _ = within(Duration::from_millis(2), Stream::connect(deaf.1)).await;
             }
-            super::super::sleep(Duration::from_millis(20)).await;
-            assert!(sockets() < before + 10);
+            // An operation holds its socket.
+            let ended = async {
+                while ring().unwrap().operations_in_flight() > 0 {
+                    super::super::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            assert!(within(Duration::from_secs(30), ended).await.is_some());
         });
     }
 

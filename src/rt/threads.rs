@@ -29,7 +29,14 @@ impl CoreThread {
         choose(wanted, |backend| {
             let mut started = Vec::new();
             for (core, doorbell) in doorbells.iter().enumerate() {
-                started.push(CoreThread::start(core, backend, doorbell.clone())?);
+                match CoreThread::start(core, backend, doorbell.clone()) {
+                    Ok(thread) => started.push(thread),
+                    Err(why) => {
+                        // The next backend may need their threads and descriptors.
+                        started.into_iter().for_each(CoreThread::end);
+                        return Err(why);
+                    }
+                }
             }
             Ok((backend, started))
         })
@@ -59,7 +66,18 @@ impl CoreThread {
         let thread = thread.spawn(main);
         let thread = thread.map_err(|error| Unavailable(backend, error))?;
         let panicked = |_| Unavailable(backend, io::Error::other("its thread panicked"));
-        outcome.recv().map_err(panicked)??;
-        Ok(CoreThread { work, thread })
+        let thread = CoreThread { work, thread };
+        match outcome.recv().map_err(panicked).flatten() {
+            Ok(()) => Ok(thread),
+            Err(why) => {
+                thread.end();
+                Err(why)
+            }
+        }
+    }
+
+    fn end(self) {
+        drop(self.work);
+        let _ = self.thread.join();
     }
 }

@@ -137,6 +137,9 @@ impl Epoll {
             let ready = self.ready[index];
             self.serve(ready.u64 as RawFd, ready.events);
         }
+        if count == READY_MAX {
+            self.serve_peers();
+        }
         self.receive_more();
         self.files.reap(&mut self.events);
         self.events.drain(..).for_each(each);
@@ -157,11 +160,9 @@ impl Epoll {
             }
             Action::AcceptMulti | Action::Accept => {
                 set_nonblocking(fd);
-                self.slot(fd).reader = Some((action, tag));
+                self.set_reader(fd, action, tag);
             }
-            Action::ReceiveMulti | Action::Receive(..) => {
-                self.slot(fd).reader = Some((action, tag))
-            }
+            Action::ReceiveMulti | Action::Receive(..) => self.set_reader(fd, action, tag),
             Action::Connect(address, length) => {
                 set_nonblocking(fd);
                 // A core that abandons its clients closes their sockets with operations pending.
@@ -179,6 +180,27 @@ impl Epoll {
             },
         }
         self.arm(fd);
+    }
+
+    /// An operation whose future was dropped may still be there.
+    fn set_reader(&mut self, fd: RawFd, action: Action, tag: u64) {
+        if let Some((_, displaced)) = self.slot(fd).reader.replace((action, tag)) {
+            self.events.push(Event::last(displaced, -libc::ECANCELED));
+        }
+    }
+
+    /// Receives from peers without waiting for their place in the kernel's list, which is behind
+    /// every ready client. O(descriptors).
+    #[cold]
+    fn serve_peers(&mut self) {
+        for fd in 0..self.slots.len() as RawFd {
+            if let Some(op @ (Action::Receive(..), _)) = self.slot(fd).reader
+                && !self.retry(fd, op)
+            {
+                self.slot(fd).reader = None;
+                self.arm(fd);
+            }
+        }
     }
 
     /// Fills `ready`, and answers with how many.

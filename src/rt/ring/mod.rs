@@ -252,6 +252,12 @@ impl Ring {
         Ok(any)
     }
 
+    /// How many awaited operations have not ended, or still hold their result.
+    #[cfg(test)]
+    pub(super) fn operations_in_flight(&self) -> usize {
+        self.0.operations.borrow().count()
+    }
+
     /// Whether a file operation ended since the last call.
     #[inline]
     pub fn take_file_ended(&self) -> bool {

@@ -88,6 +88,11 @@ impl Operations {
         self.end(place)
     }
 
+    #[cfg(test)]
+    pub fn count(&self) -> usize {
+        self.places.len() - self.free.len()
+    }
+
     fn end(&mut self, place: u32) -> Option<Box<dyn Any>> {
         let operation = self.places[place as usize].take()?;
         self.free.push(place);

@@ -168,6 +168,31 @@ fn a_send_to_a_full_socket_waits_until_its_peer_reads_or_leaves() {
 }
 
 #[test]
+fn a_peer_does_not_queue_behind_a_crowd_of_clients() {
+    const READY: usize = 300;
+    crate::rt::descriptors_max();
+    let runtime = crate::rt::Runtime::new(Backend::Epoll, Doorbell::new().unwrap());
+    runtime.unwrap().run(async |ring| {
+        let pair = |_| {
+            let (ours, mut theirs) = UnixStream::pair().unwrap();
+            theirs.write_all(b"x").unwrap();
+            (ours, theirs)
+        };
+        let (clients, peer) = (Vec::from_iter((0..READY).map(pair)), pair(0));
+        for (token, (ours, _)) in (0..).zip(&clients) {
+            ring.receive(ours.as_raw_fd(), token);
+        }
+        let mut byte = Box::new(0);
+        let (fd, action) = (peer.0.as_raw_fd(), Action::Receive(&raw mut *byte, 1));
+        // SAFETY: the byte is on the heap, and kept.
+        let received = unsafe { ring.awaited(Op { fd, action }, byte) };
+        assert!(next(&ring).await.len() < clients.len());
+        let (count, byte) = futures::FutureExt::now_or_never(received).unwrap();
+        assert_eq!((count.unwrap(), *byte), (1, b'x'));
+    });
+}
+
+#[test]
 fn files_are_written_and_their_errors_come_back() {
     on_each_backend(async || {
         let ring = Ring::current().unwrap();
