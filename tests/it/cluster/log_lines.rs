@@ -20,9 +20,13 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
 /// Lines that are to wake somebody up.
 fn alarms(said: &str) -> Vec<&str> {
     let wakes = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
-    // Tests may run on a machine that is short of CPU.
-    let is_expected =
-        |line: &&str| line.contains("CPU starvation") || line.contains("this node stalled");
+    // Tests may run on a machine that is short of CPU, or without io_uring.
+    let expected = [
+        "CPU starvation",
+        "this node stalled",
+        "falling back to epoll",
+    ];
+    let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
     let lines = said.lines().filter(wakes);
     lines.filter(|line| !is_expected(line)).collect()
 }
