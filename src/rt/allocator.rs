@@ -55,31 +55,32 @@ fn count(bytes: isize) {
     });
 }
 
+// Not inlined: link-time optimization would copy the counting into every allocation and destructor.
 // SAFETY: every call goes to the allocator within, unchanged; counting allocates nothing and does
 // not panic.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(good_size(layout.size()) as isize);
         // SAFETY: as the caller promises.
         unsafe { self.0.alloc(layout) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(good_size(layout.size()) as isize);
         // SAFETY: as the caller promises.
         unsafe { self.0.alloc_zeroed(layout) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(good_size(layout.size()) as isize));
         // SAFETY: as the caller promises.
         unsafe { self.0.dealloc(block, layout) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         count(good_size(bytes) as isize - good_size(layout.size()) as isize);
         // SAFETY: as the caller promises.
