@@ -11,7 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use crossbeam::channel::{SendError, Sender, unbounded};
 use futures::channel::oneshot;
 
-use super::ring::{Action, Op, Ring};
+use super::driver::{Action, Op};
+use super::ring::Ring;
 
 /// What `O_DIRECT` asks memory, offsets and lengths to be multiples of, in bytes.
 pub const BLOCK_BYTES: usize = 4096;

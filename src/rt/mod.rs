@@ -29,6 +29,7 @@ mod cross;
 #[cfg(test)]
 pub mod dice;
 mod discard;
+mod driver;
 pub mod executor;
 pub mod file;
 #[cfg(test)]

@@ -15,7 +15,8 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
-use super::ring::{Action, Op, Ring};
+use super::driver::{Action, Op};
+use super::ring::Ring;
 use super::socket;
 use crate::limits::{LOOKUPS_MAX, PEER_BACKLOG};
 

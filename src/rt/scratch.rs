@@ -7,7 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::ring::{Action, Op, Ring};
+use super::driver::{Action, Op};
+use super::ring::Ring;
 
 /// Bytes on a disk, through the core's own ring. Clones share them; they are gone with the last
 /// one, or with the process.

@@ -23,7 +23,7 @@ const GETEVENTS: u32 = 1;
 /// The kernel repeats a short send as far as it can.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 
-pub(super) struct Uring {
+pub(in crate::rt) struct Uring {
     ring: IoUring,
     bell: RawFd,
     /// The kernel watches the core's doorbell.

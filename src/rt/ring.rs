@@ -4,16 +4,6 @@
 //! files and on peers' sockets are futures. What is pushed is submitted at the end of the main task's
 //! turn ([`Ring::rest`]), which also gathers what completed and sleeps where nothing is left to do.
 
-mod buffers;
-mod epoll;
-mod file_threads;
-mod op;
-mod operations;
-mod spin;
-#[cfg(all(test, not(feature = "sim")))]
-mod tests;
-mod uring;
-
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
@@ -24,14 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use self::buffers::Buffers;
-use self::epoll::Epoll;
-use self::op::Event;
-pub(super) use self::op::{Action, Op};
-use self::operations::{Ended, Operations};
-use self::spin::Spin;
-use self::uring::Uring;
 use super::backend::Backend;
+use super::driver::{
+    Action, Buffers, Driver, Ended, Epoll, Event, Op, Operations, Spin, Uring, outcome,
+};
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
 
@@ -90,7 +76,6 @@ const SEND: u64 = 3 << 56;
 const FILE: u64 = 4 << 56;
 const IGNORE: u64 = 5 << 56;
 const AWAITED: u64 = 6 << 56;
-const BELL: u64 = 7 << 56;
 const KIND: u64 = 0xFF << 56;
 
 /// One core's ring. Cheap to clone; not `Send`.
@@ -104,12 +89,6 @@ struct Inner {
     operations: RefCell<Operations>,
     parker: Parker,
     spin: Spin,
-}
-
-#[expect(clippy::large_enum_variant, reason = "there is one for each core")]
-enum Driver {
-    Uring(Uring),
-    Epoll(Epoll),
 }
 
 thread_local! {
@@ -511,14 +490,6 @@ impl Drop for OperationHandle {
     }
 }
 
-fn outcome(result: i32) -> io::Result<usize> {
-    if result < 0 {
-        Err(io::Error::from_raw_os_error(-result))
-    } else {
-        Ok(result as usize)
-    }
-}
-
 #[inline]
 fn decode(event: Event) -> Option<Completion> {
     let (token, result) = (event.tag & !KIND, outcome(event.result));
@@ -539,3 +510,7 @@ fn decode(event: Event) -> Option<Completion> {
         _ => None,
     }
 }
+
+#[cfg(all(test, not(feature = "sim")))]
+#[path = "ring_tests.rs"]
+mod tests;

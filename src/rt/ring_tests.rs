@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-use super::buffers::{BUFFER_BYTES, BUFFERS};
 use super::*;
+use crate::rt::driver::buffers::{BUFFER_BYTES, BUFFERS};
 use crate::rt::file::{self, AlignedBuffer};
 use crate::rt::net::on_each_backend;
 

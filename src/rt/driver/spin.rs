@@ -20,7 +20,7 @@ const DISPLACED_MAX: i64 = 5;
 const LOOKS: u32 = 32;
 
 /// One core's account of what comes. Not `Send`.
-pub(super) struct Spin {
+pub(in crate::rt) struct Spin {
     longest: Cell<Duration>,
     pays: Cell<bool>,
     judged: Cell<Instant>,

@@ -60,7 +60,7 @@ impl Slot {
     }
 }
 
-pub(super) struct Epoll {
+pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
     bell: RawFd,
     queued: Vec<(Op, u64)>,

@@ -12,7 +12,7 @@ use super::op::Op;
 
 /// Operations under way, by place.
 #[derive(Default)]
-pub(super) struct Operations {
+pub(in crate::rt) struct Operations {
     places: Vec<Option<Operation>>,
     free: Vec<u32>,
     /// One on a file has ended since the main task asked last.
@@ -29,7 +29,7 @@ struct Operation {
 }
 
 /// What is to be done about an operation that has ended.
-pub(super) enum Ended {
+pub(in crate::rt) enum Ended {
     Wake(Waker),
     Drop(Box<dyn Any>),
 }

@@ -11,6 +11,10 @@ pub(in crate::rt) struct Op {
 }
 
 #[derive(Clone, Copy)]
+#[cfg_attr(
+    feature = "sim",
+    allow(dead_code, reason = "sockets and scratch files are simulated")
+)]
 pub(in crate::rt) enum Action {
     /// Accepts non-blocking sockets until it fails or is cancelled.
     AcceptMulti,
@@ -42,7 +46,7 @@ pub(in crate::rt) enum Action {
 
 /// A result of the operation that was submitted with `tag`.
 #[derive(Clone, Copy)]
-pub(super) struct Event {
+pub(in crate::rt) struct Event {
     pub tag: u64,
     /// A count or a descriptor; a negated errno on failure.
     pub result: i32,

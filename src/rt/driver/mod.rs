@@ -1,0 +1,37 @@
+//! What runs the operations of a [`Ring`](super::Ring): io_uring or epoll, and what the two share.
+//!
+//! Both take an [`Op`] with a tag, and report each [`Event`] with that tag.
+
+pub(super) mod buffers;
+mod epoll;
+mod file_threads;
+mod op;
+mod operations;
+mod spin;
+mod uring;
+
+use std::io;
+
+pub(super) use buffers::Buffers;
+pub(super) use epoll::Epoll;
+pub(super) use op::{Action, Event, Op};
+pub(super) use operations::{Ended, Operations};
+pub(super) use spin::Spin;
+pub(super) use uring::Uring;
+
+/// The tag of the doorbell's events. No operation has it.
+const BELL: u64 = 7 << 56;
+
+pub(super) enum Driver {
+    Uring(Uring),
+    Epoll(Epoll),
+}
+
+/// An [`Event::result`] as a count, or an error.
+pub(super) fn outcome(result: i32) -> io::Result<usize> {
+    if result < 0 {
+        Err(io::Error::from_raw_os_error(-result))
+    } else {
+        Ok(result as usize)
+    }
+}
