@@ -14,7 +14,7 @@ export CONTAINERS_STORAGE_CONF=$store/storage.conf BUILDAH_ISOLATION=chroot
 printf '[storage]\ndriver = "vfs"\nrunroot = "%s/run"\ngraphroot = "%s/graph"\n' "$store" "$store" >"$CONTAINERS_STORAGE_CONF"
 
 "$1" "$2" quorate-test >/dev/null
-container=$(buildah from --security-opt seccomp=unconfined quorate-test)
+container=$(buildah from quorate-test)
 port=$((20000 + $$ % 10000))
 timeout 60 buildah run "$container" -- /usr/bin/quorate /etc/quorate/quorate.conf --port "$port" --http-port $((port + 1)) >"$store/said" 2>&1 &
 running=$!
