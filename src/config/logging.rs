@@ -162,7 +162,8 @@ fn id(metadata: &Metadata) -> (u64, u64) {
 
 fn filter_of(level: LogLevel) -> &'static str {
     match level {
-        LogLevel::Debug => "debug,quorate=trace",
+        // The HTTP client logs the S3 endpoint with its login.
+        LogLevel::Debug => "debug,quorate=trace,hyper_util=warn,reqwest=warn",
         // openraft calls a stop, a full disk and a node that has begun anew an error, many times over. What an
         // operator has to know of them is said by the node.
         LogLevel::Verbose => "warn,openraft=off,quorate=debug",
