@@ -1,6 +1,7 @@
 //! Key to slot to shard: CRC16 (XMODEM) of the key or its hash tag, modulo 16384, as the
 //! [Redis Cluster specification](https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/).
 
+use std::fmt;
 use std::ops::Range;
 
 use crc::{CRC_16_XMODEM, Crc, Table};
@@ -24,17 +25,121 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(tag) & (SLOTS as u16 - 1)
 }
 
-/// The shard, `0..shards`, that owns `slot` when a node has `shards` of them: equal contiguous
-/// ranges of slots.
+/// Slots of a stripe. Every stripe is divided among all shards, so the range of slots that a group serves keeps all
+/// of them busy.
+const STRIPE_SLOTS: usize = 512;
+
+/// The shard, `0..shards`, that owns `slot` when a node has `shards` of them.
 #[inline]
 pub fn shard_of(slot: u16, shards: usize) -> usize {
-    slot as usize * shards / SLOTS
+    slot as usize % STRIPE_SLOTS * shards / STRIPE_SLOTS
 }
 
-/// The slots of `shard`: the inverse of [`shard_of`].
-pub fn slots_of(shard: usize, shards: usize) -> Range<u16> {
-    let first = |shard: usize| (shard * SLOTS).div_ceil(shards) as u16;
-    first(shard)..first(shard + 1)
+/// The slots of `shard`, in ascending order: the inverse of [`shard_of`].
+pub fn slots_of(shard: usize, shards: usize) -> impl Iterator<Item = Range<u16>> {
+    let stripe = if shards == 1 { SLOTS } else { STRIPE_SLOTS };
+    let offset = move |shard: usize| (shard * stripe).div_ceil(shards);
+    let range = move |at: usize| (at + offset(shard)) as u16..(at + offset(shard + 1)) as u16;
+    (0..SLOTS).step_by(stripe).map(range)
+}
+
+/// The slots that a Raft group serves. `start` never changes, and is the group's id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlotRange {
+    pub start: u16,
+    /// Exclusive.
+    pub end: u16,
+}
+
+impl SlotRange {
+    pub const ALL: SlotRange = SlotRange {
+        start: 0,
+        end: SLOTS as u16,
+    };
+
+    #[inline]
+    pub fn contains(self, slot: u16) -> bool {
+        (self.start..self.end).contains(&slot)
+    }
+
+    pub fn overlaps(self, other: SlotRange) -> bool {
+        self.start < other.end && other.start < self.end
+    }
+
+    pub fn count(self) -> usize {
+        (self.start..self.end).len()
+    }
+
+    pub fn last(self) -> u16 {
+        self.end.saturating_sub(1)
+    }
+}
+
+impl Default for SlotRange {
+    fn default() -> Self {
+        SlotRange::ALL
+    }
+}
+
+/// As in `CLUSTER NODES`: `0-8191`, or `7` for a single slot.
+impl fmt::Display for SlotRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.count() {
+            1 => write!(f, "{}", self.start),
+            _ => write!(f, "{}-{}", self.start, self.last()),
+        }
+    }
+}
+
+/// Which group can run a command in a partitioned cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Placement {
+    /// It names no key: the group that gets it.
+    #[default]
+    Anywhere,
+    Slot(u16),
+    /// It changes what all groups share: the first group.
+    Shared,
+    /// None: its keys lie in several slots.
+    CrossSlot,
+    /// None: a partitioned cluster does not have this command.
+    Unsupported(&'static str),
+}
+
+impl Placement {
+    /// That of two commands in one transaction.
+    #[inline]
+    pub fn and(self, other: Placement) -> Placement {
+        match (self, other) {
+            (Placement::Anywhere, one) | (one, Placement::Anywhere) => one,
+            (one @ Placement::Unsupported(_), _) | (_, one @ Placement::Unsupported(_)) => one,
+            _ if self == other => self,
+            _ => Placement::CrossSlot,
+        }
+    }
+
+    /// A slot of the group that runs it, if only one group can.
+    #[inline]
+    pub fn slot(self) -> Option<u16> {
+        match self {
+            Placement::Slot(slot) => Some(slot),
+            Placement::Shared => Some(0),
+            _ => None,
+        }
+    }
+
+    /// Whether no group can run it.
+    #[inline]
+    pub fn is_refused(self) -> bool {
+        matches!(self, Placement::CrossSlot | Placement::Unsupported(_))
+    }
+
+    /// Whether the group that serves `slots` runs it.
+    #[inline]
+    pub fn is_within(self, slots: SlotRange) -> bool {
+        self.slot()
+            .map_or(self == Placement::Anywhere, |slot| slots.contains(slot))
+    }
 }
 
 /// A set of shards.
@@ -96,12 +201,14 @@ mod tests {
     #[test]
     fn the_slots_of_the_shards_are_all_slots() {
         for shards in [1, 2, 3, 4, 7, 128] {
+            let mut count = 0;
             for shard in 0..shards {
-                for slot in slots_of(shard, shards) {
+                for slot in slots_of(shard, shards).flatten() {
                     assert_eq!(shard_of(slot, shards), shard);
+                    count += 1;
                 }
             }
-            assert_eq!(slots_of(shards - 1, shards).end as usize, SLOTS);
+            assert_eq!(count, SLOTS);
         }
     }
 
@@ -117,14 +224,16 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_equal_ranges() {
-        for shards in [1, 2, 3, 4, 8, 127] {
-            let mut counts = vec![0usize; shards];
-            for slot in 0..SLOTS as u16 {
-                counts[shard_of(slot, shards)] += 1;
+    fn the_slots_of_a_group_are_spread_over_all_shards() {
+        for shards in [1, 2, 3, 4, 8, 31] {
+            for slots in [0..SLOTS as u16, 8192..12288, 5461..10922, 700..1212] {
+                let mut counts = vec![0usize; shards];
+                for slot in slots.clone() {
+                    counts[shard_of(slot, shards)] += 1;
+                }
+                let (low, high) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+                assert!(high * 100 <= low * 118, "{shards} {slots:?}: {low}..{high}");
             }
-            let (low, high) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
-            assert!(high - low <= 1, "{shards}: {low}..{high}");
         }
     }
 }

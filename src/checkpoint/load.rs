@@ -1,4 +1,4 @@
-//! Reading an image back: shards in parallel, each its own range of slots.
+//! Reading an image back: shards in parallel, each its own slots.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -173,10 +173,10 @@ impl Load<'_> {
         let layers = &self.meta.layers;
         let mut tallies = vec![Tally::default(); layers.len()];
         let mut chunk = Vec::new();
-        let slots = slots_of(shard, self.shards);
-        let mut ranges = [slots, OTHER_SLOT..OTHER_SLOT + 1];
+        let mut ranges: Vec<_> = slots_of(shard, self.shards).collect();
+        ranges.push(OTHER_SLOT..OTHER_SLOT + 1);
         if self.order == Order::CountsFirst {
-            ranges.reverse();
+            ranges.rotate_right(1);
         }
         for slots in ranges {
             let is_other = slots.start == OTHER_SLOT;

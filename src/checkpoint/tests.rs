@@ -122,17 +122,21 @@ pub(super) fn feed(writer: &Writer, model: &Model, below: Option<Below<'_>>, sha
 /// Says where what is below still counts, and which keys are gone. Some of them came again: their
 /// entries follow.
 fn put_changes(chunk: &mut Vec<u8>, below: Below<'_>, model: &Model, place: (usize, usize)) {
-    let slots = slots_of(place.0, place.1);
-    let kept = Kept {
-        databases: below.databases,
-        slot_first: slots.start,
-        slot_end: slots.end,
-    };
-    put_kept(chunk, kept);
+    for slots in slots_of(place.0, place.1) {
+        let kept = Kept {
+            databases: below.databases,
+            slot_first: slots.start,
+            slot_end: slots.end,
+        };
+        put_kept(chunk, kept);
+    }
     for (number, ((db, key), before)) in below.model.iter().enumerate() {
         let now = model.get(&(*db, key.clone()));
         let came_again = now.is_some_and(|now| now != before) && number % 2 == 0;
-        if slots.contains(&slot_of(key)) && below.counts(*db) && (now.is_none() || came_again) {
+        if shard_of(slot_of(key), place.1) == place.0
+            && below.counts(*db)
+            && (now.is_none() || came_again)
+        {
             put_removed(chunk, *db, key);
         }
     }

@@ -72,13 +72,14 @@ impl Shard {
             chunk::put_catalog(&mut chunk, self.catalog().image());
         }
         if databases != 0 {
-            let slots = slots_of(self.id, self.shards);
-            let kept = Kept {
-                databases,
-                slot_first: slots.start,
-                slot_end: slots.end,
-            };
-            chunk::put_kept(&mut chunk, kept);
+            for slots in slots_of(self.id, self.shards) {
+                let kept = Kept {
+                    databases,
+                    slot_first: slots.start,
+                    slot_end: slots.end,
+                };
+                chunk::put_kept(&mut chunk, kept);
+            }
         }
         (chunk.len() > 1).then_some(chunk)
     }
