@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
 use crate::raft::Role;
 use crate::server::Everywhere;
+use crate::slot::SlotRange;
 use crate::sync::Mutex;
 
 use super::backup_scheduler::BackupScheduler;
@@ -17,6 +18,7 @@ use super::replicaof_thread::ReplicaofState;
 /// How the Raft core saw the cluster last.
 pub(crate) struct NodeState {
     leads: AtomicBool,
+    slots: Mutex<SlotRange>,
     view: Mutex<ClusterView>,
     pub replicaof: Arc<ReplicaofState>,
     pub backups: Arc<BackupScheduler>,
@@ -31,6 +33,7 @@ impl Default for NodeState {
     fn default() -> Self {
         NodeState {
             leads: AtomicBool::new(false),
+            slots: Mutex::default(),
             replicaof: Arc::default(),
             backups: Arc::default(),
             everywhere: Everywhere::default(),
@@ -68,6 +71,7 @@ impl NodeState {
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }
+        *self.slots.lock() = engine.slots();
         self.leads.store(leads, Ordering::Release);
         self.wake();
         self.replicaof
@@ -111,6 +115,11 @@ impl NodeState {
 
     pub fn leads(&self) -> bool {
         self.leads.load(Ordering::Acquire)
+    }
+
+    /// The slots of this node's group.
+    pub fn slots(&self) -> SlotRange {
+        *self.slots.lock()
     }
 
     pub fn view(&self) -> ClusterView {

@@ -128,6 +128,7 @@ fn read_row(reader: &mut ImageReader<'_>) -> Result<Row, ImageError> {
         4 => Table::Libraries,
         5 => Table::Memory,
         6 => Table::Users,
+        7 => Table::Partition,
         46 => Table::Source,
         _ => return Err(ImageError("unknown table")),
     };

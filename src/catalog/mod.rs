@@ -1,10 +1,11 @@
 //! The catalog: what is replicated and is no key.
 //!
 //! It holds the cluster's version, the settings of the whole cluster, scripts and libraries of
-//! functions, users, and the server that is followed. Every shard has a copy. A mutation of the log
-//! changes it, at one position on every shard of every node, and whoever runs there reads it without
-//! asking anybody. A checkpoint has it as a record of its own, so that a node that starts, and one that
-//! receives a checkpoint, get it with the keys. The digests that replicas compare cover it.
+//! functions, users, the slots of its group, and the server that is followed.
+//! Every shard has a copy. A mutation of the log changes it, at one position on every shard of every
+//! node, and whoever runs there reads it without asking anybody. A checkpoint has it as a record of its
+//! own, so that a node that starts, and one that receives a checkpoint, get it with the keys. The digests
+//! that replicas compare cover it.
 //!
 //! Invariants
 //! - Nothing but a [`Change`] changes it: one that the log holds, or one that a command comes to at its
@@ -45,8 +46,10 @@ pub mod directory;
 mod dropped;
 mod libraries;
 mod memory;
+mod partition;
 mod scripts;
 mod settings;
+mod shared;
 mod source;
 mod users;
 pub mod version;
@@ -69,6 +72,7 @@ pub use settings::{ScriptLimits, Undeclared, version_of_setting};
 pub use source::{Phase, Reached, Source};
 
 use libraries::Owners;
+use partition::Partition;
 use settings::Settings;
 
 /// A table of rows, each a name and a value. The numbers are in the log and in checkpoints: never
@@ -88,6 +92,8 @@ pub enum Table {
     Memory = 5,
     /// Users, see `users.rs`.
     Users = 6,
+    /// The slots of this group, see `partition.rs`. From cluster version 2 on.
+    Partition = 7,
     /// A server that is followed, see `source.rs`.
     Source = 46,
 }
@@ -106,6 +112,8 @@ pub struct Catalog {
     settings: Settings,
     owners: Owners,
     source: Option<Source>,
+    /// `None` in a cluster of one group.
+    partition: Option<Partition>,
     /// What the rows of users come to. Made when it is asked for, out of those before where they are the same.
     users: OnceLock<Arc<Users>>,
     users_before: Option<Arc<Users>>,
@@ -123,6 +131,7 @@ impl Default for Catalog {
             settings: Settings::default(),
             owners: Owners::new(),
             source: None,
+            partition: None,
             users: OnceLock::new(),
             users_before: None,
             image: OnceLock::new(),
@@ -169,10 +178,11 @@ impl Catalog {
     ///
     /// # Errors
     /// As there.
-    pub fn make(&mut self, change: Change) -> Result<(), String> {
+    pub fn make(&mut self, mut change: Change) -> Result<(), String> {
         if change.begins && self.has_begun() {
             return Ok(());
         }
+        self.count_revision(&mut change);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
         let mut next = Catalog {
             rows: self.rows.clone(),
@@ -233,7 +243,10 @@ impl Catalog {
 
     /// Which keys scripts may touch that they do not declare.
     pub fn undeclared_keys(&self) -> Undeclared {
-        self.settings.undeclared_keys
+        match self.settings.undeclared_keys {
+            Undeclared::All if self.is_partitioned() => Undeclared::Slot,
+            undeclared => undeclared,
+        }
     }
 
     /// What stops a script, from cluster version 2 on.
@@ -305,6 +318,7 @@ impl Catalog {
                 Table::Memory => memory::is_known(name, value),
                 // What another build knows besides allows nothing here.
                 Table::Users => true,
+                Table::Partition => partition::is_known(name),
                 Table::Source => source::is_known(name),
             };
             if !known {
@@ -326,6 +340,11 @@ impl Catalog {
             let what = "the catalog has a REPLICAOF source record that this build cannot read";
             format!("{what}: {}", version::ADVICE)
         })?;
+        self.partition = self.read_partition()?;
+        if self.is_partitioned() {
+            // Both are refused before a split and after it, but may have been in the log just before it.
+            (self.source, settings.eventual) = (None, 0);
+        }
         (self.version, self.settings) = (version, settings);
         Ok(())
     }

@@ -114,6 +114,7 @@ impl Catalog {
             begins: false,
             rows: rows
                 .map(|(sha, _)| Row::removed(Table::Scripts, sha))
+                .chain(self.flush_mark())
                 .collect(),
         }
     }

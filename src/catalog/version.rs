@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 /// The first one.
 pub const FIRST: u16 = 1;
 
-/// Adds `PUBLISH` and configurable limits in scripts, the commands of Redis 8.8 and Valkey 9.1, and the count
-/// of a source's dropped writes.
+/// Adds `PUBLISH` and configurable limits in scripts, the commands of Redis 8.8 and Valkey 9.1, the count
+/// of a source's dropped writes, and partitioning.
 pub const SECOND: u16 = 2;
 
 /// The newest that this build speaks. It speaks every earlier one as well.

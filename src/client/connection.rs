@@ -16,6 +16,7 @@ use crate::session::{ReplyMode, Role, Session, Watched};
 use crate::shard::{Caller, DEMOTED};
 
 use super::blocking::{Blocking, Wait};
+use super::forwarding::Forwarding;
 use super::read_window::Window;
 use super::source_link::FollowReport;
 use super::splices::Splices;
@@ -80,6 +81,7 @@ pub struct Client {
     pub waited_index: u64,
     /// Its command that may wait for a key.
     pub blocking: Blocking,
+    pub forwarding: Forwarding,
     /// `REPLICAOF` has ended its blocking command. As in Redis, its connection closes after that reply.
     pub is_demoted: bool,
     /// Its core keeps something for it, and is to be told of its end.
@@ -260,6 +262,13 @@ impl Client {
         self.ordered += 1;
         self.is_batched = true;
         self.reserve()
+    }
+
+    /// As [`Client::await_ordered`], for a command that the node sends on the connection's behalf: nobody gets the reply.
+    pub fn await_unseen(&mut self) -> u32 {
+        self.ordered += 1;
+        self.outstanding.push_back(Outstanding::Muted);
+        self.oldest.wrapping_add(self.outstanding.len() as u32 - 1)
     }
 
     /// Orders the next reads after the current batch, as long as an ordered request is in flight.

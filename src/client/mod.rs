@@ -9,6 +9,7 @@
 
 mod blocking;
 mod connection;
+mod forwarding;
 mod read_window;
 mod request;
 mod source_link;

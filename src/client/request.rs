@@ -8,8 +8,7 @@ use crate::shard::Caller;
 
 use super::Client;
 
-/// The client id of what the node writes itself, such as expiry. Its replies are discarded.
-pub const NOBODY: u64 = u64::MAX;
+pub use crate::shard::NOBODY;
 
 /// A request with its command. `id` is its client's id in [`Clients`](super::Clients).
 #[derive(Clone, Copy)]

@@ -187,7 +187,8 @@ pub(super) fn run(
     let mut keys = Vec::new();
     spec.each_key(args, |at| keys.push(args.get(at)));
     let allowed = match spec.keys {
-        Keys::None => Allowed::All,
+        Keys::None if context.catalog.is_partitioned() => Allowed::Slots(Vec::new()),
+        Keys::None => Allowed::All(&[]),
         _ => Allowed::Named(context.db as u8, &keys),
     };
     let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.number()));

@@ -43,7 +43,9 @@ mod levels;
 mod missing;
 pub mod mutation;
 mod nested;
+pub mod partition;
 mod permission;
+mod placement;
 mod propagation;
 #[cfg(test)]
 mod reference_tests;
@@ -77,6 +79,7 @@ pub use families::diagnostics::{LOOK, VALUE_DIGESTS};
 pub use families::hll::registers as hll_registers;
 pub use families::keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
 pub use families::pubsub::{Fanout, PUBLISH, SPUBLISH};
+pub use families::script::scripts::Sha;
 pub use families::scripting::KEEP;
 pub use families::string::keeps_ttl;
 pub use families::{configure, latency, memory};
@@ -86,6 +89,7 @@ pub use key_misses::KeyMisses;
 pub use levels::{Levels, read_consistency, read_durability, split_with};
 pub use nested::{combined, run_nested};
 pub use permission::{Denied, Reason, permits};
+pub use placement::{placement, placement_error};
 pub use rename::rename;
 pub use replicaof::{
     FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,

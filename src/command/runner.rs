@@ -40,6 +40,9 @@ pub trait Listener {
         let _ = (db, spec, args);
     }
 
+    /// A script has touched a key outside the slot of its declared keys.
+    fn crosses_slots(&mut self) {}
+
     /// Takes what a command changed, in order. Called only where there is something.
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         let _ = (at, spec, args, changes);

@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, Undeclared, version};
 use crate::limits::DATABASES;
 use crate::lua::Server;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
-use crate::slot::slot_of;
+use crate::slot::{Placement, slot_of};
 
 use super::census::{Census, Tally};
 use super::context::Context;
@@ -15,6 +15,7 @@ use super::eventual::refused_by_eventual;
 use super::families::pubsub::{Fanout, SPUBLISH};
 use super::introspect::command_at;
 use super::permission::permits;
+use super::placement::placement;
 use super::replicaof::READ_ONLY;
 use super::resolve::resolve;
 use super::runner::Listener;
@@ -43,7 +44,8 @@ pub(super) trait Inner {
 
 /// Which keys a script may touch.
 pub(super) enum Allowed<'a> {
-    All,
+    /// Any. These are the declared ones.
+    All(&'a [&'a [u8]]),
     /// Those of these slots, and no command on more.
     Slots(Vec<u16>),
     /// These, in this database.
@@ -59,7 +61,7 @@ impl<'a> Allowed<'a> {
             return Allowed::Named(context.db as u8, keys);
         }
         match catalog.undeclared_keys() {
-            Undeclared::All if !is_alone => Allowed::All,
+            Undeclared::All if !is_alone => Allowed::All(keys),
             Undeclared::All | Undeclared::Slot => {
                 Allowed::Slots(keys.iter().map(|key| slot_of(key)).collect())
             }
@@ -69,7 +71,7 @@ impl<'a> Allowed<'a> {
 
     fn has(&self, db: u8, key: &[u8]) -> bool {
         match self {
-            Allowed::All => true,
+            Allowed::All(_) => true,
             Allowed::Slots(slots) => slots.contains(&slot_of(key)),
             Allowed::Named(of, keys) => *of == db && keys.contains(&key),
         }
@@ -78,7 +80,7 @@ impl<'a> Allowed<'a> {
     /// Whether a command may run that touches keys besides those it names.
     fn has_reach(&self, reach: Reach) -> bool {
         match self {
-            Allowed::All => true,
+            Allowed::All(_) => true,
             Allowed::Slots(_) => reach <= Reach::Slot,
             Allowed::Named(..) => reach == Reach::Named,
         }
@@ -101,6 +103,8 @@ pub(super) struct Calls<'s, 'c> {
     args: Args<'s>,
     /// Read on first use.
     census: Option<Census<'s>>,
+    /// See [`Calls::note_other_slots`].
+    watches_slots: bool,
 }
 
 impl<'s, 'c> Calls<'s, 'c> {
@@ -114,6 +118,7 @@ impl<'s, 'c> Calls<'s, 'c> {
     ) -> Calls<'s, 'c> {
         Calls {
             db: context.db as u8,
+            watches_slots: context.publishes,
             may_grow: allows_full_memory || !context.is_memory_full,
             context,
             inner,
@@ -160,8 +165,9 @@ impl<'s, 'c> Calls<'s, 'c> {
         }
         // One that has begun to write is not stopped halfway.
         self.may_grow |= spec.flags.has(Flags::WRITE);
-        if !matches!(self.allowed, Allowed::All) {
-            self.look_at_keys(spec, args)?;
+        match self.allowed {
+            Allowed::All(declared) => self.note_other_slots(declared, spec, args),
+            _ => self.look_at_keys(spec, args)?,
         }
         let (context, db) = (&*self.context, self.db);
         // Flagged as fast in Redis, though they may hash a whole value.
@@ -230,7 +236,10 @@ impl<'s, 'c> Calls<'s, 'c> {
         }
         if !self.allowed.has(self.db, key) {
             let shown = String::from_utf8_lossy(key);
-            return Err(not_declared(&format!("the key '{shown}'")));
+            return Err(self.not_declared(&format!("the key '{shown}'")));
+        }
+        if matches!(self.allowed, Allowed::All(_)) && std::mem::take(&mut self.watches_slots) {
+            self.inner.listener().crosses_slots();
         }
         let db = usize::from(self.db);
         // Whatever the application does, every keyspace is in its place again behind it.
@@ -256,6 +265,24 @@ impl<'s, 'c> Calls<'s, 'c> {
         }
     }
 
+    /// Reports a call that a partitioned cluster would refuse: once for a script, on its client's node.
+    #[inline]
+    fn note_other_slots(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
+        let is_declared = || spec.is_single_key() && declared.first() == Some(&args.get(1));
+        if !self.watches_slots || is_declared() {
+            return;
+        }
+        let own = declared.first().map(|key| Placement::Slot(slot_of(key)));
+        let is_confined = match placement(spec, args) {
+            Placement::Anywhere => matches!(spec.route, Route::Read | Route::Write),
+            called => Some(called) == own,
+        };
+        if !is_confined {
+            self.watches_slots = false;
+            self.inner.listener().crosses_slots();
+        }
+    }
+
     /// # Errors
     /// Where a command would touch a key that the script may not.
     fn look_at_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
@@ -271,7 +298,20 @@ impl<'s, 'c> Calls<'s, 'c> {
             None if !self.allowed.has_reach(reach) => "keys".to_string(),
             None => return Ok(()),
         };
-        Err(not_declared(&what))
+        Err(self.not_declared(&what))
+    }
+
+    fn not_declared(&self, what: &str) -> Error {
+        let is_partitioned = self.context.catalog.is_partitioned();
+        Error::new(match self.allowed {
+            Allowed::Slots(_) if is_partitioned => format!(
+                "ERR Script attempted to access {what} outside the slot of its declared keys"
+            ),
+            _ => format!(
+                "ERR Script attempted to access {what} that it does not declare: name them behind numkeys, or set \
+                 script-undeclared-keys to yes"
+            ),
+        })
     }
 
     fn run_without_keys(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
@@ -369,13 +409,6 @@ fn check_wait(args: Args<'_>) -> Result<(), Error> {
         [.., ..0] => Err(Error::fixed("ERR timeout is negative")),
         _ => Ok(()),
     }
-}
-
-fn not_declared(what: &str) -> Error {
-    Error::new(format!(
-        "ERR Script attempted to access {what} that it does not declare: name them behind numkeys, or set \
-         script-undeclared-keys to yes"
-    ))
 }
 
 const NO_WRITES: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");

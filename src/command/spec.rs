@@ -381,6 +381,13 @@ impl Spec {
         Reach::Named
     }
 
+    /// Whether this request waits if there is nothing for it.
+    #[inline]
+    pub fn blocks(&self, args: Args<'_>) -> bool {
+        self.waits
+            .is_some_and(|waits| (waits.timeout_ms)(args).is_some())
+    }
+
     /// Whether it names keys.
     pub fn has_keys(&self) -> bool {
         !matches!(self.keys, Keys::None)

@@ -13,6 +13,7 @@
 //! | 370-399 | stream |
 //! | 400-499 | connection and server |
 //! | 500-549 | cluster |
+//! | 550-559 | partitioning |
 //! | 570-599 | pub/sub, `MONITOR`, Sentinel |
 //! | 600-649 | scripts and functions |
 //! | 650-659 | HyperLogLog |
@@ -33,7 +34,7 @@ use super::families::{
 };
 use super::rename::{Names, names};
 use super::spec::Spec;
-use super::{custom, levels, replicaof, transaction, user_change};
+use super::{custom, levels, partition, replicaof, transaction, user_change};
 
 pub(super) const FAMILIES: &[&[Spec]] = &[
     string::SPECS,
@@ -53,6 +54,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     server::SPECS,
     diagnostics::SPECS,
     cluster::SPECS,
+    partition::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,

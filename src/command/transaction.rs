@@ -118,7 +118,7 @@ pub fn write_watched(watched: &[Watched]) -> Vec<u8> {
 }
 
 /// Calls `each` with (database, key, version) of what was watched.
-fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
+pub(super) fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
     let mut reader = ImageReader::new(list);
     while let (Ok(db), Ok(version)) = (reader.byte(), reader.u64()) {
         match reader.field() {

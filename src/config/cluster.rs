@@ -62,6 +62,16 @@ impl Config {
         self.addresses(Name::Join)
     }
 
+    /// Whether a node that joins stays a learner.
+    pub fn joins_as_learner(&self) -> bool {
+        self.show(Name::JoinAs) == "learner"
+    }
+
+    /// The number of groups that a new cluster begins with.
+    pub fn initial_groups(&self) -> u16 {
+        self.show(Name::Groups).parse().unwrap_or(1)
+    }
+
     /// What finds other nodes, as words that `discovery` reads; empty: nothing does.
     pub fn discover(&self) -> &[String] {
         match self.value(Name::Discover) {
@@ -177,6 +187,23 @@ impl Config {
         }
     }
 
+    fn check_groups(&self) -> Result<(), String> {
+        let (groups, expected) = (usize::from(self.initial_groups()), self.expected_peers());
+        if self.joins_as_learner() && self.join().is_empty() {
+            return Err("join-as learner requires join".into());
+        }
+        if self.is_witness() && (groups > 1 || self.joins_as_learner()) {
+            return Err("a witness cannot be combined with groups or join-as learner: add it to its group with join".into());
+        }
+        // With `join`, the rest of a shared file is ignored.
+        if groups > 1 && self.join().is_empty() && (expected == 0 || expected % groups != 0) {
+            return Err(format!(
+                "groups {groups} requires cluster-peers or discover with a multiple of {groups} nodes in expect"
+            ));
+        }
+        Ok(())
+    }
+
     /// Whether the settings of a cluster go together.
     ///
     /// # Errors
@@ -208,6 +235,7 @@ impl Config {
                 peers.len()
             ));
         }
+        self.check_groups()?;
         if election < heartbeat * HEARTBEATS_PER_ELECTION_MIN {
             return Err(format!(
                 "cluster-election-ms {} is less than {HEARTBEATS_PER_ELECTION_MIN} times cluster-heartbeat-ms \

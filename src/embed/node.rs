@@ -147,6 +147,11 @@ impl Node {
         self.0.node_state.leads()
     }
 
+    /// Whether this node's group has the first slots, or is the only one.
+    pub(super) fn is_in_first_group(&self) -> bool {
+        self.0.node_state.slots().start == 0
+    }
+
     /// How this node saw its cluster at most some 100 ms ago: its own id and role, the leader, the
     /// members with their addresses. The role is `Down` once it has stopped.
     pub fn cluster(&self) -> ClusterView {

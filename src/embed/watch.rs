@@ -28,7 +28,8 @@ pub enum Event {
     Votes(String, bool),
     /// A node is no member any more.
     Removed(String),
-    /// This node leads, and it is time: see [`Watch::every`].
+    /// This node leads, and it is time: see [`Watch::every`]. In a partitioned cluster, only the first group's leader
+    /// is told.
     Tick,
     /// A client has connected, see [`Watch::connections`]: its `CLIENT ID`, and its address.
     Connected(u64, String),
@@ -125,6 +126,7 @@ impl Watch {
         self.seen.compare(leads, &view, &mut self.events);
         if let Some(tick) = self.tick
             && leads
+            && self.node.is_in_first_group()
             && self.ticked.elapsed() >= tick
         {
             self.ticked = Instant::now();

@@ -117,6 +117,7 @@ impl CallSlots {
         });
         let slot = &mut self.slots[index as usize];
         (slot.is_taken, slot.session, slot.client.written) = (true, session, 0);
+        slot.client.forwarding.written.clear();
         slot.client.session = Session {
             // A call that stands by itself is no client that anybody could name.
             id: session.map_or(0, |_| self.everywhere.next_client()),

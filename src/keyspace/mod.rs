@@ -26,6 +26,7 @@ mod entry;
 mod expiry;
 mod image;
 mod lent;
+mod partition;
 mod prefetch;
 mod propagation;
 mod reads;

@@ -4,7 +4,7 @@
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `eviction.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
 //! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `replicaof.rs`,
-//! all else in this file.
+//! partitioning in `groups.rs`, all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
@@ -12,6 +12,7 @@ mod apply;
 mod disk;
 mod eventual;
 mod eviction;
+mod groups;
 mod peers;
 mod pubsub;
 mod replicaof;
@@ -21,6 +22,7 @@ pub use apply::*;
 pub use disk::*;
 pub use eventual::*;
 pub use eviction::*;
+pub use groups::*;
 pub use peers::*;
 pub use pubsub::*;
 pub use replicaof::*;

@@ -352,7 +352,11 @@ fn percentiles(histogram: &Histogram) -> String {
 }
 
 pub(super) fn cluster(snapshot: &Snapshot, lines: &mut Lines) {
-    lines.flag("cluster_enabled", snapshot.server.redirects);
+    let server = &snapshot.server;
+    lines.flag("cluster_enabled", server.redirects || server.is_partitioned);
+    for (name, value) in &snapshot.cluster {
+        lines.add(name, value);
+    }
 }
 
 pub(super) fn keyspace(snapshot: &Snapshot, lines: &mut Lines) {

@@ -22,6 +22,7 @@ pub struct Snapshot {
     /// What the section shows, made by the node.
     pub replication: Fields,
     pub raft: Fields,
+    pub cluster: Fields,
     pub eventual: Fields,
     pub cpu: CpuInfo,
     /// All cores' counters together.
@@ -49,6 +50,7 @@ pub struct ServerInfo {
     pub bind: String,
     /// Followers send clients to the leader: these have to know what a cluster is.
     pub redirects: bool,
+    pub is_partitioned: bool,
     pub now_us: u64,
     pub started_ms: u64,
     pub executable: String,

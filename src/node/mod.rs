@@ -7,6 +7,7 @@
 //! | `core` | one core's state, and the messages between cores |
 //! | `order` | batches into log entries, entries into deliveries |
 //! | `raft_core` | what core 0 has besides: the Raft group, the log, checkpoints |
+//! | `groups` | partitioning: splits, and commands for other groups |
 //! | `cluster` | bootstrap, membership, and calls between nodes |
 //!
 //! Pub/sub, tracking, eventual databases and `PSYNC` are modules of their own, with private state. The engine calls
@@ -26,6 +27,7 @@
 mod cluster;
 mod core;
 mod event_loop;
+mod groups;
 mod order;
 mod raft_core;
 mod raft_status;

@@ -156,6 +156,11 @@ impl MessageQueue {
         }
     }
 
+    /// A node of another group is treated as a witness is: it gets the messages of scripts from here, not from the log.
+    pub fn set_lacks_log(&mut self, lacks_log: bool) {
+        self.is_witness = lacks_log;
+    }
+
     pub fn answers(&self) -> bool {
         self.health == Health::Answers
     }

@@ -28,7 +28,7 @@ use crate::address::NodeAddress;
 use crate::command::census::Tally;
 use crate::limits::{CENSUS_TIMEOUT_MS, PUBLISH_ORDER_MS, PUBLISH_PATIENCE_MS};
 use crate::raft::answer::{done, ok, text};
-use crate::raft::{CallError, Group, Member, Transport};
+use crate::raft::{CallError, Group, Transport};
 use crate::rt::{self, Parker, net};
 
 use super::audience::{Audience, Query, Which};
@@ -54,6 +54,8 @@ pub struct Relay {
     peers: RefCell<HashMap<u64, Rc<Peer>>>,
     /// The membership that these are of.
     membership: Cell<Option<u64>>,
+    /// In a partitioned cluster: the group, id and address of every node.
+    groups: RefCell<Vec<(u16, u64, NodeAddress)>>,
     inbox: RefCell<Inbox>,
 }
 
@@ -89,6 +91,7 @@ impl Relay {
             cores: OnceCell::new(),
             peers: RefCell::default(),
             membership: Cell::new(None),
+            groups: RefCell::default(),
             inbox: RefCell::default(),
         }
     }
@@ -110,11 +113,28 @@ impl Relay {
         has_outcomes || has_messages || !inbox.asked.is_empty()
     }
 
-    /// The other members.
-    fn others(&self) -> Vec<Member> {
-        let state = self.group.state();
-        let members = state.members.into_iter().map(|one| one.member);
-        members.filter(|one| one.id != state.node_id).collect()
+    /// Has messages reach these nodes too, each given with its group and its id.
+    pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
+        self.groups.replace(nodes);
+        self.membership.set(None);
+    }
+
+    /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
+    fn others(&self) -> HashMap<u64, (NodeAddress, bool)> {
+        let (state, own) = (self.group.state(), self.group.id());
+        let groups = self.groups.borrow();
+        let foreign = groups.iter().filter(|(group, ..)| *group != own);
+        let mut others: HashMap<_, _> = foreign
+            .map(|(_, id, address)| (*id, (address.clone(), true)))
+            .collect();
+        for one in &state.members {
+            let has_left = one.leaves_for.is_some() && others.contains_key(&one.member.id);
+            if let (false, Ok(address)) = (has_left, one.member.address.parse()) {
+                others.insert(one.member.id, (address, one.member.is_witness));
+            }
+        }
+        others.remove(&state.node_id);
+        others
     }
 
     /// Follows the membership, where it has changed.
@@ -123,25 +143,23 @@ impl Relay {
         if self.membership.replace(membership) == membership {
             return;
         }
-        let others = self.others();
+        let (others, own) = (self.others(), self.group.id());
+        // Just after a fork, the old group is neither in the membership nor among the groups.
+        let is_forking = own != 0 && self.groups.borrow().iter().all(|(group, ..)| *group != own);
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| {
-            let address = peer.address.to_string();
             let stays = others
-                .iter()
-                .any(|one| one.id == *id && one.address == address);
+                .get(id)
+                .map_or(is_forking, |(address, _)| *address == peer.address);
             if !stays {
                 self.with_queue(peer, MessageQueue::close);
             }
             stays
         });
-        for other in others {
-            if let Ok(address) = other.address.parse() {
-                let queue = MessageQueue::new(other.is_witness).into();
-                peers
-                    .entry(other.id)
-                    .or_insert(Peer { address, queue }.into());
-            }
+        for (id, (address, lacks_log)) in others {
+            let queue = MessageQueue::new(lacks_log).into();
+            let peer = peers.entry(id).or_insert(Peer { address, queue }.into());
+            peer.queue.borrow_mut().set_lacks_log(lacks_log);
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::{LocalBoxFuture, ready};
 use futures::stream::LocalBoxStream;
 
+use super::lineage::Split;
 use crate::error::Unavailable;
 use crate::log::Position;
 
@@ -39,6 +40,11 @@ pub trait Applier {
     /// A blank entry or a change of membership took `position`. The newest `membership` has to be
     /// kept with the next checkpoint; its bytes are opaque.
     fn skip(&self, position: Position, membership: Option<Bytes>);
+
+    /// As [`skip`](Applier::skip), for a change of membership that is a step of a split.
+    fn split(&self, position: Position, membership: Bytes, _split: Split) {
+        self.skip(position, Some(membership));
+    }
 
     /// Whether more can be applied now. While it is false the group awaits
     /// [`wait_for_capacity`](Applier::wait_for_capacity) and asks again; entries stay in the log meanwhile.

@@ -3,7 +3,8 @@
 //! ```text
 //! vote              2 | term u64 | node u64 | committed u8
 //! membership        2 | configs u16 * (voters u16 * u64) | nodes u16 * node
-//! node              id u64 | length u16 | address | length u16 | zone | 1 where it is a witness u8
+//! node              id u64 | length u16 | address | length u16 | zone | kind
+//! kind              0; or 1: a witness; or 2 | group u16: it leaves in a split (cluster version 2)
 //! kept membership   2 | known u8 | term u64 | leader u64 | index u64 | membership
 //! ```
 //!
@@ -19,6 +20,9 @@ use super::types::{LeaderId, Membership, Node, StoredMembership, Vote};
 use crate::log::Position;
 
 const VERSION: u8 = 2;
+
+/// The kind of a node that leaves in a split.
+const LEAVES: u8 = 2;
 
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(18);
@@ -64,7 +68,13 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         out.put_u64_le(*id);
         put_text(out, &node.addr);
         put_text(out, &node.zone);
-        out.put_u8(node.is_witness.into());
+        match node.leaves_for {
+            None => out.put_u8(node.is_witness.into()),
+            Some(group) => {
+                out.put_u8(LEAVES);
+                out.put_u16_le(group);
+            }
+        }
     }
 }
 
@@ -90,10 +100,17 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
     let mut nodes = BTreeMap::new();
     for _ in 0..fields.u16()? {
         let id = fields.u64()?;
+        let (addr, zone) = (fields.text()?, fields.text()?);
+        let (is_witness, leaves_for) = match fields.u8()? {
+            kind @ (0 | 1) => (kind == 1, None),
+            LEAVES => (false, Some(fields.u16()?)),
+            _ => return Err(fields.invalid()),
+        };
         let node = Node {
-            addr: fields.text()?,
-            zone: fields.text()?,
-            is_witness: fields.flag()?,
+            addr,
+            zone,
+            is_witness,
+            leaves_for,
         };
         nodes.insert(id, node);
     }
@@ -235,6 +252,7 @@ mod tests {
             addr: format!("host-{id}:7000"),
             zone: ["", "east"][id as usize % 2].to_string(),
             is_witness: id == 4,
+            leaves_for: (id == 5).then_some(8192),
         };
         let nodes: BTreeMap<u64, Node> = (1..=5).map(|id| (id, node(id))).collect();
         Membership::new(configs, nodes).expect("voters are nodes")

@@ -10,6 +10,7 @@ mod quorum;
 mod reads;
 mod retention;
 mod serve;
+mod split;
 mod stall;
 mod start;
 mod state;

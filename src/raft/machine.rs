@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::applier::{Applier, CheckpointMeta, Chunks};
 use super::codec;
+use super::lineage::Split;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
 use super::types::{Entry, LeaderId, LogId, Node, Place, StoredMembership, Types};
@@ -80,9 +81,15 @@ impl Machine {
             }
             EntryPayload::Blank => self.applier.skip(position, None),
             EntryPayload::Membership(membership) => {
+                let term = self.membership.log_id().map_or(0, |id| id.leader_id.term);
+                let before = (term, self.membership.membership());
+                let split = Split::of(before, entry.log_id, &membership);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 let kept = codec::encode_kept(&self.membership);
-                self.applier.skip(position, Some(kept));
+                match split {
+                    None => self.applier.skip(position, Some(kept)),
+                    Some(split) => self.applier.split(position, kept, split),
+                }
             }
         }
     }

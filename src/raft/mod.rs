@@ -26,6 +26,7 @@
 //! - A node that may have forgotten what it acknowledged, or whom it follows, gives no vote.
 //! - A witness votes by the places of entries, never leads, and keeps no payload.
 //! - Membership changes one at a time, and votes through a joint configuration.
+//! - A node that leaves in a split holds no entry of the old group after the split entry.
 //! - The log behind a checkpoint goes only once the checkpoint is complete.
 //! - No type of openraft is part of what this module exports.
 //!
@@ -39,6 +40,7 @@ mod codec;
 pub mod conformance;
 mod force_new_cluster;
 mod group;
+mod lineage;
 mod machine;
 mod member;
 mod network;
@@ -60,6 +62,7 @@ pub use group::{
     Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
     NOTHING_APPLIED, Role, State, Status, refuse_witnesses,
 };
+pub use lineage::{Split, group_of, is_splitting, shown_term};
 pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
     TransportCounters, TransportOptions, answer,

@@ -49,6 +49,8 @@ pub(super) struct Node {
     pub addr: String,
     pub zone: String,
     pub is_witness: bool,
+    /// The group that this learner leaves for, see `group/split.rs`.
+    pub leaves_for: Option<u16>,
 }
 
 impl Node {
@@ -69,6 +71,7 @@ impl From<&Member> for Node {
             addr: member.address.clone(),
             zone: member.zone.clone(),
             is_witness: member.is_witness,
+            leaves_for: None,
         }
     }
 }

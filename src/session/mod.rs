@@ -128,6 +128,8 @@ pub struct Transaction {
     pub grows: bool,
     /// Whether one of them is the node's or the connection's own, and not on keys.
     pub has_own: bool,
+    /// That of the queued commands on keys.
+    pub placement: crate::slot::Placement,
     pub progress: Progress,
 }
 

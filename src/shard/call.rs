@@ -9,6 +9,7 @@ use crate::slot::{shard_of, slot_of};
 use super::delivery::{CommandId, WaiterId};
 use super::execute::Host;
 use super::loan::ShardMessage;
+use super::partition::redirect;
 use super::waiting::{
     Answer, Call, Cause, DEMOTED, Ending, Key, News, Ready, Stage, Then, Waiter, Wake, Word,
 };
@@ -318,9 +319,11 @@ fn shard_of_key(key: &[u8], shards: usize) -> usize {
 }
 
 /// What a waiter is told whose wait ends without a key.
-pub(super) fn ended(waiter: Waiter, ending: &Ending, host: &mut impl Host) -> Answer {
-    if let Ending::Unblocked(_, asked) = ending {
-        host.unblocked(*asked, true);
+pub(super) fn ended(mut waiter: Waiter, ending: &Ending, host: &mut impl Host) -> Answer {
+    match ending {
+        Ending::Unblocked(_, asked) => host.unblocked(*asked, true),
+        Ending::Moved(placed) => redirect(&mut waiter, *placed, host),
+        _ => {}
     }
     let mut bytes = Vec::new();
     if let Some(reply) = ending.reply() {

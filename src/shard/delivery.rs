@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::checkpoint::{Feeder, SnapshotReader};
+use crate::command::{EXEC, Group, Spec, VERSION};
 use crate::keyspace::OrderSlice;
 use crate::limits::CORES_MAX;
-use crate::resp::Protocol;
+use crate::resp::{Args, Protocol};
 
 use super::plan::{Plan, Routing};
 
@@ -133,6 +134,9 @@ pub struct Caller {
     pub protocol: Protocol,
 }
 
+/// The client id of what the node writes itself, such as expiry. Its replies are discarded.
+pub const NOBODY: u64 = u64::MAX;
+
 /// What numbers that stand for a waiter have, and those of connections have not.
 const WAITER: u64 = 1 << 62;
 
@@ -153,6 +157,15 @@ impl Caller {
     #[inline]
     pub fn is_remembered(&self) -> bool {
         self.core & TRACKS != 0
+    }
+
+    /// Whether a command cannot be forwarded to another group: it blocks, or what it reads is tracked. Both need state
+    /// on a node that applies that group's log.
+    pub fn needs_own_group(&self, spec: &Spec, args: Args<'_>) -> bool {
+        let may_read = !spec.writes() && spec.id != VERSION
+            || spec.id == EXEC
+            || spec.has_keys() && spec.group == Group::Scripting;
+        spec.blocks(args) || self.is_remembered() && may_read
     }
 
     /// For the command that runs again for a waiter, whose client this is: a read, or a write. `core`

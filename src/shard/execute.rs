@@ -18,6 +18,7 @@ use crate::version::Version;
 
 use super::delivery::{Caller, Delivery, Local, Part, WaiterId};
 use super::loan::{LoanId, ShardMessage};
+use super::partition::Forward;
 use super::worker::Shard;
 
 /// Where replies and messages go, and who hears what changed.
@@ -29,6 +30,9 @@ pub trait Host: Listener {
     fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
         self.reply(origin, caller, &mut |out| encode_bulk(value, out));
     }
+
+    /// A command has not run, because another group serves its slot. The reply will come from there.
+    fn misrouted(&mut self, _origin: usize, _forward: Forward) {}
 
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
@@ -164,6 +168,10 @@ impl<H: Host> Listener for Ear<'_, H> {
         if self.caller.is_some() {
             self.host.script_calls(db, spec, args);
         }
+    }
+
+    fn crosses_slots(&mut self) {
+        self.host.crosses_slots();
     }
 
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {

@@ -64,6 +64,10 @@ impl<H: Host> Listener for Heard<'_, H> {
         self.host.script_calls(db, spec, args);
     }
 
+    fn crosses_slots(&mut self) {
+        self.host.crosses_slots();
+    }
+
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         self.changed_by(None, at, spec, args, changes);
     }

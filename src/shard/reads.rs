@@ -114,6 +114,11 @@ impl Shard {
             is_legacy: false,
             version: 0,
         };
+        if self.catalog.is_partitioned()
+            && let Some(placed) = self.misplaced(&command, self.catalog.slots())
+        {
+            return self.turn_away(&command, placed, host);
+        }
         self.execute(&command, &mut [], host);
     }
 }

@@ -97,16 +97,29 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
-            self.waiting.waiters.fail_if_unserved(id, DEMOTED);
-            let (place, answer) = self.wait_on(id, command, host);
-            let word = Word {
-                place,
-                ..Word::default()
-            };
-            return self.call_and_answer(id, word, answer, host);
+            return self.end_call(id, command, Ending::Failed(DEMOTED), host);
         }
         let error = replica_refusal(command.spec, self.catalog.version());
         host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
+    }
+
+    /// The command that was proposed for a waiter does not run, and its wait ends.
+    pub(super) fn end_call(
+        &mut self,
+        id: WaiterId,
+        command: &Command<'_>,
+        ending: Ending,
+        host: &mut impl Host,
+    ) {
+        if let Some(waiter) = self.waiting.waiters.get_mut(id) {
+            waiter.ending.get_or_insert(ending);
+        }
+        let (place, answer) = self.wait_on(id, command, host);
+        let word = Word {
+            place,
+            ..Word::default()
+        };
+        self.call_and_answer(id, word, answer, host);
     }
 
     /// What the command of a client of this node asks for, where it may have to wait.
@@ -350,7 +363,7 @@ impl Shard {
 }
 
 /// The level of a batch of writes.
-fn level_of(local: &Local) -> Durability {
+pub(super) fn level_of(local: &Local) -> Durability {
     match (local.all, local.sync) {
         (true, _) => Durability::All,
         (false, true) => Durability::High,

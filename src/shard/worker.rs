@@ -23,6 +23,7 @@ use crate::keyspace::{
 };
 use crate::resp::{Reply, Span};
 use crate::rt::allocator;
+use crate::slot::SlotRange;
 
 use super::capture::Capture;
 use super::delivery::{Caller, Delivery, Local};
@@ -88,6 +89,8 @@ pub struct Shard {
     /// The cluster follows another server: of the delivery that runs, what clients write is refused, by
     /// the rules of this cluster version.
     refuses: Option<u16>,
+    /// In a partitioned cluster, the slots that this group serves during the delivery that runs.
+    pub(super) serves: Option<SlotRange>,
     /// Stands in where the log holds what this version cannot run: the node must stop.
     pub(super) fault: Option<String>,
 }
@@ -154,6 +157,7 @@ impl Shard {
             interrupted: false,
             spans: Vec::new(),
             refuses: None,
+            serves: None,
             fault: None,
         }
     }
@@ -429,6 +433,7 @@ impl Shard {
         if !std::mem::replace(&mut self.cursor.has_begun, true) {
             // The same for every shard: what the delivery itself changes counts from the next one on.
             self.refuses = self.catalog.follows().then(|| self.catalog.version());
+            self.serves = self.catalog.is_partitioned().then(|| self.catalog.slots());
         }
         if self.shards > 1 {
             return self.run_worklists(delivery, host);
@@ -444,9 +449,13 @@ impl Shard {
                 };
                 let place = (self.cursor.ordinal, self.cursor.writes);
                 let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
-                match self.is_refused(&command) {
-                    true => self.refuse(&command, host),
-                    false => self.execute(&command, &mut [], host),
+                match self
+                    .serves
+                    .and_then(|slots| self.misplaced(&command, slots))
+                {
+                    Some(placed) => self.turn_away(&command, placed, host),
+                    None if self.is_refused(&command) => self.refuse(&command, host),
+                    None => self.execute(&command, &mut [], host),
                 }
                 self.advance(head.length, caller.is_some_and(|caller| caller.read));
                 if host.is_turn_over() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::command::{Split, mutation};
 use crate::keyspace::AHEAD;
 use crate::layout::Layout;
+use crate::slot::{Placement, shard_of};
 
 use super::delivery::{Caller, Delivery, Part};
 use super::execute::{Command, Host};
@@ -155,9 +156,19 @@ impl Shard {
         };
         let place = (id.1, self.cursor.writes + item.writes);
         let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
-        if self.is_refused(&command) {
-            if leader == self.id {
-                self.refuse(&command, host);
+        let misplaced = self
+            .serves
+            .and_then(|slots| self.misplaced(&command, slots));
+        if misplaced.is_some() || self.is_refused(&command) {
+            // One shard hands back all commands of a slot, so that they stay in order.
+            let leader = match misplaced {
+                Some(Placement::Slot(slot)) => shard_of(slot, self.shards),
+                _ => leader,
+            };
+            match misplaced {
+                _ if leader != self.id => {}
+                Some(placed) => self.turn_away(&command, placed, host),
+                None => self.refuse(&command, host),
             }
             if matches!(item.work, Work::Piece { .. }) && caller.is_some() {
                 self.pieces.refused.push(item.ordinal);

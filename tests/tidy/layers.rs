@@ -62,10 +62,11 @@ const NODE_RANKS: &[(&str, u32)] = &[
     ("raft_status", 0),
     ("order", 1),
     ("cluster", 2),
-    ("raft_core", 3),
-    ("core", 4),
-    ("request", 5),
-    ("event_loop", 6),
+    ("groups", 3),
+    ("raft_core", 4),
+    ("core", 5),
+    ("request", 6),
+    ("event_loop", 7),
 ];
 
 /// Pairs of one rank that only tests join: the way of an image from a shard to the disk.

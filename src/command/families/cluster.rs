@@ -1,6 +1,7 @@
 //! Commands on the cluster: Redis' read-only ones, and `RAFT` for those that change it. The node
 //! answers them.
 
+use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Spec};
 
 use super::connection::{ADMIN, CONTAINER, HELP, session};
@@ -113,6 +114,24 @@ const RAFT: &[Spec] = &[
         "Returns how the members' digests compare: where they last agreed, and whether they \
          ever differed.",
     ),
+    Spec {
+        version: version::SECOND,
+        ..raft(
+            533,
+            "raft|split",
+            -3,
+            "Makes learners a new group, which takes over a part of this group's slots.",
+        )
+    },
+    Spec {
+        version: version::SECOND,
+        ..asked(
+            534,
+            "raft|groups",
+            2,
+            "Returns the groups of the cluster with their slots, members and sizes.",
+        )
+    },
     help(532, "raft|help"),
 ];
 

@@ -189,7 +189,7 @@ impl Cluster {
         let mut answer = BytesMut::from(&rpc::ok()[..]);
         answer.put_u8(is_member().into());
         answer.put_u64_le(promised);
-        answer.put_slice(&candidacy(&self.own, self.is_new));
+        answer.put_slice(&candidacy(&self.own, self.is_new, self.preference));
         answer.freeze()
     }
 

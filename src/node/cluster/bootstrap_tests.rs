@@ -167,8 +167,8 @@ fn answers_are_whole_or_none() {
     let mut answer = rpc::ok().to_vec();
     answer.push(1);
     answer.extend(9u64.to_le_bytes());
-    let head = answer.len() + candidacy(&node, true).len() - node.address.len();
-    answer.extend(&candidacy(&node, true)[..]);
+    let head = answer.len() + candidacy(&node, true, Default::default()).len() - node.address.len();
+    answer.extend(&candidacy(&node, true, Default::default())[..]);
     let other = Other::read(&answer).unwrap();
     assert_eq!((other.is_member, other.promised), (true, 9));
     assert_eq!(other.node, node);

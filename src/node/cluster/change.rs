@@ -2,7 +2,7 @@
 
 use crate::address::NodeAddress;
 use crate::error::Unavailable;
-use crate::raft::{ChangeError, Group, Member, MemberState};
+use crate::raft::{ChangeError, Group, Member, MemberState, group_of};
 use crate::resp::Error;
 
 use super::membership::{Cluster, NotChanged};
@@ -14,8 +14,12 @@ use super::view::{Change, MemberName};
 /// Why it was not made, or that nobody knows, code word included.
 pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged> {
     let group = &cluster.rpc.group;
-    let id_of =
-        |name: &MemberName| id_of(&group.state().members, name).map_err(NotChanged::Refused);
+    let id_of = |name: &MemberName| {
+        let found = id_of(&group.state().members, name);
+        found.map_err(|unknown| {
+            NotChanged::Refused(of_other_group(cluster, name).unwrap_or(unknown))
+        })
+    };
     let made = match &change {
         Change::AddPeer { address, learner } => {
             let member = introduced(cluster, address).await;
@@ -27,6 +31,11 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
         Change::Transfer(name) => {
             let to = name.as_ref().map(id_of).transpose()?;
             group.transfer(to).await.map(drop)
+        }
+        Change::Split(request) => {
+            let partitioner = cluster.partitioner().ok_or(NotChanged::NotNow)?;
+            let ids: Result<Vec<u64>, _> = request.members.iter().map(id_of).collect();
+            partitioner.split(ids?, request.slot, request.force).await
         }
     };
     made.map_err(|error| match error {
@@ -46,6 +55,12 @@ async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, 
     let (id, is_member) = (told.node_id, told.is_member);
     let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);
+    if let Some(error) = of_other_group(cluster, &MemberName::Id(id)) {
+        return Err(error);
+    }
+    if is_member && told.cluster_id == cluster.cluster_id.known() && !is_known {
+        refuse_other_log(cluster, &told.at(address)).await?;
+    }
     let was_here = told.cluster_id != 0 && told.cluster_id == cluster.cluster_id.known();
     if is_member && !is_known && !was_here {
         return Err(Error::new(format!(
@@ -54,6 +69,34 @@ async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, 
         )));
     }
     Ok(told.at(address))
+}
+
+/// Refuses a node that was removed from another group: its log is that group's.
+async fn refuse_other_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
+    let end = cluster.log_end_of(member).await;
+    let end = end.ok_or_else(|| Error::new(format!("ERR {} does not answer", member.address)))?;
+    match end.map(|end| group_of(end.term)) {
+        Some(group) if group != cluster.rpc.group.id() => Err(Error::new(format!(
+            "ERR {} has the data of group {group}: start it on an empty directory with --join",
+            member.address
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The error for a node that is known to be in another group.
+fn of_other_group(cluster: &Cluster, name: &MemberName) -> Option<Error> {
+    let (map, own) = (cluster.map.borrow(), cluster.rpc.group.id());
+    let (group, _) = map.members().find(|(group, member)| {
+        *group != own
+            && match name {
+                MemberName::Id(id) => member.id == *id,
+                MemberName::Address(named) => member.address.client() == named.client(),
+            }
+    })?;
+    Some(Error::new(format!(
+        "ERR {name} belongs to group {group}, and this node to group {own}"
+    )))
 }
 
 /// Makes a node a member: a learner that becomes a voter once it has caught up, or stays one. Who was at its
@@ -96,6 +139,7 @@ mod tests {
     #[test]
     fn members_have_two_names() {
         let state = |id: u64, address: &str| MemberState {
+            leaves_for: None,
             member: Member::new(id, address),
             is_voter: true,
             matched_index: None,

@@ -192,9 +192,25 @@ impl Digests {
         Some(())
     }
 
+    /// This node's digest of `slice`, if one was taken after log index `index`.
+    pub fn point_after(&self, index: u64, slice: OrderSlice) -> Option<Point> {
+        let state = self.0.borrow();
+        let mut newer = state
+            .kept
+            .iter()
+            .rev()
+            .take_while(|point| point.index > index);
+        newer.find(|point| point.slice == slice).copied()
+    }
+
     pub fn view(&self) -> DigestView {
         self.0.borrow().view.clone()
     }
+}
+
+/// A question for every point that a node has kept.
+pub fn question_for_all(kind: u8) -> Bytes {
+    [&[kind, DIGEST_VERSION][..], &[0; 8]].concat().into()
 }
 
 /// The points of an answer; `None` where it is of another version or was cut.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::raft::{MemberState, Role, State};
+use crate::raft::{MemberState, Role, State, shown_term};
 
 use super::conditions::{Conditions, Transition, again};
 
@@ -220,7 +220,7 @@ impl EventLog {
             .replace(now)
             .map(|last| self.why(look, &last, member.member.id));
         let name = name(state, member.member.id);
-        let (term, why) = (state.term, why.unwrap_or_default());
+        let (term, why) = (shown_term(state.term), why.unwrap_or_default());
         self.tell(format!("leader elected: {name} in term {term}{why}"));
     }
 

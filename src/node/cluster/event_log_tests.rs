@@ -7,6 +7,7 @@ const LEASE_MS: u64 = 450;
 /// A group of three as node 1 sees it, in which `leader` leads.
 fn state(leader: Option<u64>, term: u64) -> State {
     let member = |id: u64| MemberState {
+        leaves_for: None,
         member: Member::new(id, format!("10.0.0.{id}:6379")),
         is_voter: true,
         matched_index: Some(100),

@@ -5,12 +5,13 @@
 //! node asks to be admitted, again and again, until it is told that it was, or sees itself among the voters:
 //! whatever fails in between, the next attempt finishes it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::LocalBoxFuture;
 
 use crate::address::NodeAddress;
 use crate::catalog::version;
@@ -25,6 +26,7 @@ use crate::rt;
 
 use super::bootstrap::Promise;
 use super::cluster_id::{self, ClusterId};
+use super::group_map::GroupMap;
 use super::membership_rpc::{CHANGE, HELLO, Introduction, LOG_END, MembershipRpc, candidacy};
 use super::rpc::Rpc;
 use super::{membership_rpc, removal, rpc};
@@ -110,15 +112,16 @@ pub async fn identity(meta: &Meta) -> Result<u64, Fatal> {
 }
 
 /// Keeps that this node is another one from now on, in another cluster, and that it lacks nothing there.
-/// Answers with the cluster's id.
+/// A group of a partitioned cluster keeps the cluster's id, by which the other groups know it.
 ///
 /// # Errors
 /// As the disk.
-pub async fn begin_anew(meta: &Meta, node_id: u64) -> io::Result<u64> {
+pub async fn begin_anew(meta: &Meta, node_id: u64, has_groups: bool) -> io::Result<()> {
     meta.put(BEHIND, vec![0]).await?;
-    let cluster_id = cluster_id::replace(meta).await?;
-    meta.put(NODE_ID, node_id.to_le_bytes().to_vec()).await?;
-    Ok(cluster_id)
+    if !has_groups {
+        cluster_id::replace(meta).await?;
+    }
+    meta.put(NODE_ID, node_id.to_le_bytes().to_vec()).await
 }
 
 pub fn draw_id() -> u64 {
@@ -257,6 +260,44 @@ pub struct Cluster {
     pub promise: Promise,
     /// Why the last node that did not answer did not, until it was told.
     pub unheard: RefCell<Option<String>>,
+    pub preference: Preference,
+    pub map: Rc<RefCell<GroupMap>>,
+    pub partitioner: OnceCell<Weak<dyn Partitioner>>,
+}
+
+/// What a node that asks for a place says about it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Preference {
+    /// It was told which node to ask, and so which group it is for.
+    pub names_group: bool,
+    /// It is not to be promoted.
+    pub is_learner: bool,
+}
+
+impl Preference {
+    pub fn of(config: &Config) -> Preference {
+        Preference {
+            names_group: !config.join().is_empty(),
+            is_learner: config.joins_as_learner(),
+        }
+    }
+}
+
+/// What handles partitioning (`node/groups`).
+pub trait Partitioner {
+    /// Answers a call of another node, as [`PeerHandler::call`](crate::raft::PeerHandler::call) does.
+    fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes>;
+
+    /// `RAFT SPLIT`, on the leader.
+    fn split(
+        self: Rc<Self>,
+        ids: Vec<u64>,
+        slot: Option<u16>,
+        force: bool,
+    ) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
+
+    /// Whether the bootstrap has yet to divide the cluster.
+    fn is_forming(&self) -> bool;
 }
 
 impl Cluster {
@@ -270,6 +311,10 @@ impl Cluster {
         rt::spawn(cluster_id::learn(Rc::downgrade(&self)));
         rt::spawn(removal::watch(Rc::downgrade(&self)));
         rt::spawn(self.settle(beginning));
+    }
+
+    pub(super) fn partitioner(&self) -> Option<Rc<dyn Partitioner>> {
+        self.partitioner.get()?.upgrade()
     }
 
     /// Brings this node to where it is to be, however long that takes.
@@ -363,7 +408,9 @@ impl Cluster {
     fn is_settled(&self, beginning: &Beginning) -> bool {
         let state = self.rpc.group.state();
         let own = |one: &MemberState| {
-            one.member == self.own && (one.is_voter || *beginning == Beginning::Alone)
+            let is_voter = one.is_voter || one.leaves_for.is_some();
+            let is_content = self.preference.is_learner || *beginning == Beginning::Alone;
+            one.member == self.own && (is_voter || is_content)
         };
         state.role == Role::Down || state.members.iter().any(own)
     }
@@ -421,9 +468,9 @@ impl Cluster {
     /// Asks the leader, as far as it is known here, then `others`, to make this node a voter at its
     /// address. Answers whether that was done.
     pub(super) async fn ask_for_a_place(&self, others: &[NodeAddress]) -> bool {
-        let request = candidacy(&self.own, self.is_new);
+        let request = candidacy(&self.own, self.is_new, self.preference);
         if self.rpc.group.is_leader() {
-            let answer = self.admit(self.own.clone(), false).await;
+            let answer = self.admit(self.own.clone(), false, self.preference).await;
             return rpc::done(&answer).is_some();
         }
         let leader = self.rpc.group.leader();
@@ -455,14 +502,39 @@ impl Cluster {
 
     /// Makes a node a voter at its address, on the leader. Where a new one is at the address of another, that has
     /// lost its data, id and all: it goes.
-    pub async fn admit(&self, node: Member, is_new: bool) -> Bytes {
-        match self.try_admit(node, is_new).await {
+    pub async fn admit(&self, node: Member, is_new: bool, preference: Preference) -> Bytes {
+        if let Some(address) = self.other_group_of(&node) {
+            return rpc::not_leader(Some(&address.to_string()));
+        }
+        match self.try_admit(node, is_new, preference).await {
             Ok(()) => rpc::ok(),
             Err(error) => self.refusal(&error),
         }
     }
 
-    async fn try_admit(&self, node: Member, is_new: bool) -> Result<(), ChangeError> {
+    /// The leader of another group that has this node as a member, or one at its address.
+    fn other_group_of(&self, node: &Member) -> Option<NodeAddress> {
+        let (map, own) = (self.map.borrow(), self.rpc.group.id());
+        let (group, _) = map.members().find(|(group, member)| {
+            *group != own && (member.id == node.id || member.address.to_string() == node.address)
+        })?;
+        let address = map.leader(group).map(|leader| &leader.address);
+        let any = map
+            .members()
+            .find(|(of, member)| *of == group && member.address.to_string() != node.address);
+        let is_here = self.rpc.group.replicates_to(node.id);
+        address
+            .or(any.map(|(_, member)| &member.address))
+            .filter(|_| !is_here)
+            .cloned()
+    }
+
+    async fn try_admit(
+        &self,
+        node: Member,
+        is_new: bool,
+        preference: Preference,
+    ) -> Result<(), ChangeError> {
         let group = &self.rpc.group;
         let state = group.state();
         let mut members = state.members.iter().map(|one| &one.member);
@@ -475,6 +547,16 @@ impl Cluster {
                 node.address
             )));
         }
+        let is_forming = self.partitioner().is_some_and(|one| one.is_forming());
+        let has_groups = is_forming || !self.map.borrow().is_empty();
+        if has_groups && known.or(before).is_none() && !preference.names_group {
+            let why = "the cluster has several groups: name a member of one with --join";
+            return Err(ChangeError::Invalid(why.to_string()));
+        }
+        let is_voter = |id: u64| state.voters.iter().any(|voter| voter.id == id);
+        let replaces_voter = known.is_none() && before.is_some_and(|before| is_voter(before.id));
+        // A bootstrap demotes nodes before it splits them off.
+        let stays_learner = preference.is_learner || is_forming && known.is_some();
         match before {
             Some(before) if known.is_none() => {
                 tracing::info!(
@@ -494,7 +576,10 @@ impl Cluster {
             Some(_) => group.replace(node.clone()).await?,
             None => group.add_learner(node.clone()).await?,
         }
-        group.promote(node.id).await
+        match stays_learner && !replaces_voter {
+            true => Ok(()),
+            false => group.promote(node.id).await,
+        }
     }
 
     /// Whether it is this node that answers at its address.

@@ -3,7 +3,9 @@
 //! | first byte of a call | then | answer |
 //! |---|---|---|
 //! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
-//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness, length of its zone u8, its zone, its address | 0 it is a voter, or an error as in `rpc` |
+//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group, length of its zone u8, its zone, its address | 0 it is a voter, or an error as in `rpc` |
+//! | 17 admit as a learner | as for 4, which an older leader would take it for otherwise | 0 it is a member, or an error |
+//! | 80 to 89 | see `node/groups` | |
 //! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
 //! | 42 | see `bootstrap` | |
 //! | 9 log end | | 0, then term, leader and index of its last entry, u64 each, if it has one |
@@ -21,12 +23,13 @@ use crate::log::Position;
 use crate::raft::{Member, PeerHandler};
 
 use super::bootstrap::PROMISE;
-use super::membership::{Cluster, NotChanged};
+use super::membership::{Cluster, NotChanged, Preference};
 use super::removal::BELONGS;
 use super::rpc;
 
 pub const HELLO: u8 = 3;
 pub const ADMIT: u8 = 4;
+const ADMIT_LEARNER: u8 = 17;
 pub const CHANGE: u8 = 5;
 pub const LOG_END: u8 = 9;
 
@@ -88,13 +91,22 @@ pub fn position(bytes: &[u8]) -> Option<Option<Position>> {
 /// Of who asks to be admitted: it has begun without data; it is a witness.
 const NEW: u8 = 1;
 const WITNESS: u8 = 2;
+const NAMES_GROUP: u8 = 4;
 
 /// The request of a node that asks to be admitted.
-pub fn candidacy(node: &Member, is_new: bool) -> Bytes {
-    let flags = [(is_new, NEW), (node.is_witness, WITNESS)];
+pub fn candidacy(node: &Member, is_new: bool, preference: Preference) -> Bytes {
+    let flags = [
+        (is_new, NEW),
+        (node.is_witness, WITNESS),
+        (preference.names_group, NAMES_GROUP),
+    ];
     let flags = flags.into_iter().filter(|(is_so, _)| *is_so);
     let mut request = BytesMut::new();
-    request.put_u8(ADMIT);
+    request.put_u8(if preference.is_learner {
+        ADMIT_LEARNER
+    } else {
+        ADMIT
+    });
     request.put_u64_le(node.id);
     request.put_u8(flags.map(|(_, flag)| flag).sum());
     request.put_u8(node.zone.len() as u8);
@@ -104,7 +116,7 @@ pub fn candidacy(node: &Member, is_new: bool) -> Bytes {
 }
 
 /// Who asks to be admitted, and whether it has begun without data.
-pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool)> {
+pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool, Preference)> {
     let (id, rest) = request.get(1..)?.split_first_chunk::<8>()?;
     let ([flags, length], rest) = rest.split_first_chunk::<2>()?;
     let (zone, address) = rest.split_at_checked(usize::from(*length))?;
@@ -115,7 +127,11 @@ pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool)> {
         zone: String::from_utf8(zone.to_vec()).ok()?,
         is_witness: flags & WITNESS != 0,
     };
-    Some((node, flags & NEW != 0))
+    let preference = Preference {
+        names_group: flags & NAMES_GROUP != 0,
+        is_learner: request[0] == ADMIT_LEARNER,
+    };
+    Some((node, flags & NEW != 0, preference))
 }
 
 /// Handles the peers' RPCs.
@@ -149,9 +165,11 @@ impl PeerHandler for MembershipRpc {
                 let answer = cluster.belongs(&request);
                 Box::pin(async move { Ok(answer) })
             }
-            Some(&ADMIT) => Box::pin(async move {
+            Some(&ADMIT | &ADMIT_LEARNER) => Box::pin(async move {
                 Ok(match candidate(&request) {
-                    Some((node, is_new)) => cluster.admit(node, is_new).await,
+                    Some((node, is_new, preference)) => {
+                        cluster.admit(node, is_new, preference).await
+                    }
                     None => rpc::text("truncated request"),
                 })
             }),
@@ -173,8 +191,14 @@ impl PeerHandler for MembershipRpc {
                     Err(NotChanged::Refused(error)) => rpc::text(&error.0),
                 })
             }),
-            _ => {
-                let answer = cluster.rpc.serve(from, &request);
+            kind => {
+                let answer = match cluster
+                    .partitioner()
+                    .filter(|_| matches!(kind, Some(80..=89)))
+                {
+                    Some(partitioner) => partitioner.call(request),
+                    None => cluster.rpc.serve(from, &request),
+                };
                 Box::pin(async move { Ok(answer.await) })
             }
         }
@@ -210,8 +234,11 @@ mod tests {
         let mut node = Member::new(7, "a:1");
         for (zone, is_witness, is_new) in [("", false, true), ("east", true, false)] {
             (node.zone, node.is_witness) = (zone.to_string(), is_witness);
-            let asked = candidacy(&node, is_new);
-            assert_eq!(candidate(&asked), Some((node.clone(), is_new)));
+            let asked = candidacy(&node, is_new, Default::default());
+            assert_eq!(
+                candidate(&asked),
+                Some((node.clone(), is_new, Default::default()))
+            );
         }
     }
 }

@@ -1,9 +1,8 @@
 //! Replies of `CLUSTER` and `ROLE`: pure functions of a [`ClusterView`], in Redis' shapes.
 //!
-//! To a cluster client all slots lie on one node, the leader, and the other members are its
-//! replicas. While no leader is known, or it is silent, the node that is asked stands in for it,
-//! so that clients keep a node to talk to: it forwards, redirects or refuses as it can, and says
-//! `fail` in `CLUSTER INFO` meanwhile.
+//! To a cluster client each group is a shard: its leader has its slots, and the other members are replicas. While a
+//! group has no known leader, a member stands in for it, so that clients keep a node to talk to: in the group of the
+//! node that is asked, that node. It forwards, redirects or refuses as it can, and `CLUSTER INFO` says `fail`.
 //!
 //! A witness has no keys, so no client is sent there: it is a master without slots in `CLUSTER NODES`, and
 //! nowhere else.
@@ -11,6 +10,7 @@
 use crate::resp::{Error, Reply};
 use crate::slot::SLOTS;
 
+use super::topology::{GroupView, Topology};
 use super::view::{ClusterView, MemberView};
 
 /// What is asked of a [`ClusterView`].
@@ -31,26 +31,38 @@ pub enum ClusterQuery {
     RaftStats,
     RaftPeers,
     RaftDigest,
+    RaftGroups,
 }
 
 impl ClusterQuery {
     /// The answer. `now_ms` is the Unix time in ms.
-    pub fn answer(self, view: &ClusterView, now_ms: u64) -> Reply<'static> {
+    pub fn answer(self, view: &ClusterView, topology: &Topology, now_ms: u64) -> Reply<'static> {
+        let shards = || Shard::all(view, topology);
         match self {
             ClusterQuery::Role => role(view),
-            ClusterQuery::ClusterInfo => Reply::Verbatim(info(view)),
-            ClusterQuery::ClusterSlots => slots(view),
-            ClusterQuery::ClusterShards => shards(view),
-            ClusterQuery::ClusterNodes => Reply::Verbatim(nodes(view, now_ms)),
+            ClusterQuery::ClusterInfo => Reply::Verbatim(info(view, topology)),
+            ClusterQuery::ClusterSlots => {
+                Reply::Array(shards().iter().filter_map(Shard::range).collect())
+            }
+            ClusterQuery::ClusterShards => {
+                Reply::Array(shards().iter().filter_map(Shard::reply).collect())
+            }
+            ClusterQuery::ClusterNodes => {
+                Reply::Verbatim(shards().iter().map(|one| one.nodes(now_ms)).collect())
+            }
             ClusterQuery::ClusterMyId => text(digits(view.node_id)),
-            ClusterQuery::ClusterMyShardId => text(digits(view.cluster_id)),
+            ClusterQuery::ClusterMyShardId => text(format!(
+                "{:024x}{:016x}",
+                topology.own.slots.start, view.cluster_id
+            )),
             ClusterQuery::ClusterLinks => links(view, now_ms),
-            ClusterQuery::ClusterReplicas(id) => replicas_of(view, id, now_ms),
+            ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
             ClusterQuery::RaftLeader => super::raft_reply::leader(view),
             ClusterQuery::RaftState => text(super::raft_reply::own_role(view)),
             ClusterQuery::RaftStats => super::raft_reply::stats(view),
             ClusterQuery::RaftPeers => super::raft_reply::peers(view),
             ClusterQuery::RaftDigest => super::raft_reply::digest(view),
+            ClusterQuery::RaftGroups => topology.reply(view),
         }
     }
 }
@@ -79,26 +91,6 @@ pub fn id_of(digits: &[u8]) -> Option<u64> {
     let is_one = digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     let id = is_one.then(|| u128::from_str_radix(digits.trim_start_matches('0'), 16));
     u64::try_from(id?.ok()?).ok()
-}
-
-const SLOT_LAST: usize = SLOTS - 1;
-
-/// The member that stands as owner of all slots.
-fn owner(view: &ClusterView) -> Option<&MemberView> {
-    let own = || view.own().filter(|own| !own.is_witness);
-    let any = || {
-        view.members_with_data()
-            .next()
-            .filter(|_| view.own().is_some())
-    };
-    view.leader().or_else(own).or_else(any)
-}
-
-/// The others that have keys, in the order of their ids.
-fn replicas(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
-    let owner_id = owner(view).map(|owner| owner.id);
-    view.members_with_data()
-        .filter(move |member| Some(member.id) != owner_id)
 }
 
 /// The last entry that a member is known to have. Of others a follower knows nothing.
@@ -134,7 +126,8 @@ fn role(view: &ClusterView) -> Reply<'static> {
             own_offset,
         ]);
     }
-    let followers = replicas(view).filter(|member| member.reachable);
+    let followers = view.members_with_data();
+    let followers = followers.filter(|member| member.reachable && member.id != view.node_id);
     let followers = followers.map(|member| {
         Reply::bulks([
             member.address.host.clone(),
@@ -149,10 +142,20 @@ fn role(view: &ClusterView) -> Reply<'static> {
     ])
 }
 
-fn info(view: &ClusterView) -> String {
-    let serves = view.has_quorum;
-    let (state, served) = if serves { ("ok", SLOTS) } else { ("fail", 0) };
-    let (nodes, term, failed) = (view.members.len(), view.term, SLOTS - served);
+fn info(view: &ClusterView, topology: &Topology) -> String {
+    let groups = topology.groups(view);
+    let count = |group: &GroupView| group.slots.count();
+    let others = topology.others.iter().filter(|one| one.leader_id.is_some());
+    let served = others.chain(view.has_quorum.then_some(&topology.own));
+    let (served, assigned) = (
+        served.map(count).sum::<usize>(),
+        groups.iter().map(count).sum::<usize>(),
+    );
+    let is_ok = served == SLOTS && !topology.is_forming;
+    let state = if is_ok { "ok" } else { "fail" };
+    let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
+    let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);
+    let (size, term, failed) = (groups.len(), view.term, assigned - served);
     let indexes = &view.indexes;
     let entries = indexes.last.saturating_sub(indexes.purged);
     let leader = view
@@ -161,13 +164,13 @@ fn info(view: &ClusterView) -> String {
     format!(
         "cluster_enabled:1\r\n\
          cluster_state:{state}\r\n\
-         cluster_slots_assigned:{SLOTS}\r\n\
+         cluster_slots_assigned:{assigned}\r\n\
          cluster_slots_ok:{served}\r\n\
          cluster_slots_pfail:0\r\n\
          cluster_slots_fail:{failed}\r\n\
          cluster_known_nodes:{nodes}\r\n\
-         cluster_size:1\r\n\
-         cluster_current_epoch:{term}\r\n\
+         cluster_size:{size}\r\n\
+         cluster_current_epoch:{epoch}\r\n\
          cluster_my_epoch:{term}\r\n\
          cluster_raft_role:{}\r\n\
          cluster_raft_current_term:{term}\r\n\
@@ -189,45 +192,149 @@ fn place(member: &MemberView) -> Reply<'static> {
     ])
 }
 
-/// `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
-fn slots(view: &ClusterView) -> Reply<'static> {
-    let Some(owner) = owner(view) else {
-        return Reply::Array(Vec::new());
-    };
-    let mut range = vec![Reply::Int(0), Reply::Int(SLOT_LAST as i64), place(owner)];
-    range.extend(replicas(view).filter(|member| member.reachable).map(place));
-    Reply::Array(vec![Reply::Array(range)])
+/// A group as cluster clients see it.
+struct Shard<'v> {
+    view: &'v ClusterView,
+    group: GroupView,
+    /// The member that stands as the owner of its slots.
+    owner_id: Option<u64>,
 }
 
-/// `CLUSTER SHARDS`
-fn shards(view: &ClusterView) -> Reply<'static> {
-    let Some(owner) = owner(view) else {
-        return Reply::Array(Vec::new());
-    };
-    let members = std::iter::once(owner).chain(replicas(view));
-    let nodes = members.map(|member| {
-        let role = if member.id == owner.id {
+impl<'v> Shard<'v> {
+    fn all(view: &'v ClusterView, topology: &Topology) -> Vec<Shard<'v>> {
+        let shard = |group: GroupView| {
+            let any = group.members_with_data().next();
+            let owner = match group.slots.start == topology.own.slots.start {
+                true => {
+                    let own = group.members_with_data().find(|one| one.id == view.node_id);
+                    view.leader()
+                        .or(own)
+                        .or(any.filter(|_| view.own().is_some()))
+                }
+                false => group.leader().or(any),
+            };
+            let owner_id = owner.map(|owner| owner.id);
+            Shard {
+                view,
+                group,
+                owner_id,
+            }
+        };
+        topology.groups(view).into_iter().map(shard).collect()
+    }
+
+    fn owner(&self) -> Option<&MemberView> {
+        let mut members = self.group.members.iter();
+        members.find(|member| Some(member.id) == self.owner_id)
+    }
+
+    /// The others that have keys, in the order of their ids.
+    fn replicas(&self) -> impl Iterator<Item = &MemberView> {
+        let members = self.group.members_with_data();
+        members.filter(|member| Some(member.id) != self.owner_id)
+    }
+
+    fn slots(&self) -> Vec<Reply<'static>> {
+        let slots = [self.group.slots.start, self.group.slots.last()];
+        slots.map(|slot| Reply::Int(slot.into())).into()
+    }
+
+    /// Its entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
+    fn range(&self) -> Option<Reply<'static>> {
+        let mut range = self.slots();
+        range.push(place(self.owner()?));
+        range.extend(self.replicas().filter(|one| one.reachable).map(place));
+        Some(Reply::Array(range))
+    }
+
+    /// Its entry of `CLUSTER SHARDS`.
+    fn reply(&self) -> Option<Reply<'static>> {
+        let members = std::iter::once(self.owner()?).chain(self.replicas());
+        let nodes = members.map(|member| {
+            let role = if Some(member.id) == self.owner_id {
+                "master"
+            } else {
+                "replica"
+            };
+            let health = if self.is_up(member) {
+                "online"
+            } else {
+                "failed"
+            };
+            named([
+                ("id", text(digits(member.id))),
+                ("port", Reply::Int(i64::from(member.address.port))),
+                ("ip", text(&member.address.host)),
+                ("endpoint", text(&member.address.host)),
+                ("role", text(role)),
+                (
+                    "replication-offset",
+                    Reply::Int(offset(self.view, member) as i64),
+                ),
+                ("health", text(health)),
+            ])
+        });
+        let nodes = Reply::Array(nodes.collect());
+        Some(named([
+            ("slots", Reply::Array(self.slots())),
+            ("nodes", nodes),
+        ]))
+    }
+
+    /// Of another group without a leader, nothing is known to be up.
+    fn is_up(&self, member: &MemberView) -> bool {
+        let is_known = self.group.leader_id.is_some() || self.view.member(member.id).is_some();
+        member.reachable && is_known
+    }
+
+    /// Its lines of `CLUSTER NODES`.
+    fn nodes(&self, now_ms: u64) -> String {
+        let members = self.group.members.iter();
+        members
+            .map(|member| self.node_line(member, now_ms) + "\n")
+            .collect()
+    }
+
+    /// A member in the fields of Redis Cluster's configuration.
+    fn node_line(&self, member: &MemberView, now_ms: u64) -> String {
+        let (owns, is_own) = (
+            Some(member.id) == self.owner_id,
+            member.id == self.view.node_id,
+        );
+        let myself = if is_own { "myself," } else { "" };
+        let role = if owns || member.is_witness {
             "master"
         } else {
-            "replica"
+            "slave"
         };
-        let health = if member.reachable { "online" } else { "failed" };
-        named([
-            ("id", text(digits(member.id))),
-            ("port", Reply::Int(i64::from(member.address.port))),
-            ("ip", text(&member.address.host)),
-            ("endpoint", text(&member.address.host)),
-            ("role", text(role)),
-            (
-                "replication-offset",
-                Reply::Int(offset(view, member) as i64),
-            ),
-            ("health", text(health)),
-        ])
-    });
-    let range = Reply::Array(vec![Reply::Int(0), Reply::Int(SLOT_LAST as i64)]);
-    let shard = named([("slots", range), ("nodes", Reply::Array(nodes.collect()))]);
-    Reply::Array(vec![shard])
+        let master = match self.owner_id {
+            Some(id) if !owns && !member.is_witness => digits(id),
+            _ => "-".to_string(),
+        };
+        // Of itself a node has no word, as in Redis.
+        let heard_ms = match member.last_contact_ms {
+            Some(ago_ms) if !is_own => now_ms.saturating_sub(ago_ms),
+            _ => 0,
+        };
+        let (failed, link) = match self.is_up(member) {
+            true => ("", "connected"),
+            false => (",fail", "disconnected"),
+        };
+        let slots = if owns {
+            format!(" {}", self.group.slots)
+        } else {
+            String::new()
+        };
+        let address = &member.address;
+        format!(
+            "{} {}:{}@{} {myself}{role}{failed} {master} 0 {heard_ms} {} {link}{slots}",
+            digits(member.id),
+            address.host,
+            address.port,
+            address.peer_port,
+            self.group.term,
+        )
+    }
 }
 
 /// `CLUSTER LINKS`
@@ -250,67 +357,18 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
 }
 
 /// `CLUSTER REPLICAS`: a line as of `CLUSTER NODES` for each.
-fn replicas_of(view: &ClusterView, id: Option<u64>, now_ms: u64) -> Reply<'static> {
-    if !view.members.iter().any(|member| Some(member.id) == id) {
+fn replicas_of(shards: &[Shard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'static> {
+    let has = |shard: &&Shard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
+    let Some(shard) = shards.iter().find(has) else {
         return Reply::Error(Error::fixed("ERR Unknown node"));
-    }
-    if owner(view).map(|owner| owner.id) != id {
+    };
+    if shard.owner_id != id {
         return Reply::Error(Error::fixed("ERR The specified node is not a master"));
     }
-    let lines = replicas(view).map(|member| text(node_line(view, member, now_ms)));
+    let lines = shard
+        .replicas()
+        .map(|member| text(shard.node_line(member, now_ms)));
     Reply::Array(lines.collect())
-}
-
-/// `CLUSTER NODES`: a line for each member.
-fn nodes(view: &ClusterView, now_ms: u64) -> String {
-    let members = view.members.iter();
-    members
-        .map(|member| node_line(view, member, now_ms) + "\n")
-        .collect()
-}
-
-/// A member in the fields of Redis Cluster's configuration.
-fn node_line(view: &ClusterView, member: &MemberView, now_ms: u64) -> String {
-    let owner_id = owner(view).map(|owner| owner.id);
-    let owns = Some(member.id) == owner_id;
-    let myself = if member.id == view.node_id {
-        "myself,"
-    } else {
-        ""
-    };
-    let role = match owns || member.is_witness {
-        true => "master",
-        false => "slave",
-    };
-    let failed = if member.reachable { "" } else { ",fail" };
-    let master = match owner_id {
-        Some(id) if !owns && !member.is_witness => digits(id),
-        _ => "-".to_string(),
-    };
-    // Of itself a node has no word, as in Redis.
-    let heard_ms = match member.last_contact_ms {
-        Some(ago_ms) if member.id != view.node_id => now_ms.saturating_sub(ago_ms),
-        _ => 0,
-    };
-    let link = if member.reachable {
-        "connected"
-    } else {
-        "disconnected"
-    };
-    let address = &member.address;
-    format!(
-        "{} {}:{}@{} {myself}{role}{failed} {master} 0 {heard_ms} {} {link}{}",
-        digits(member.id),
-        address.host,
-        address.port,
-        address.peer_port,
-        view.term,
-        if owns {
-            format!(" 0-{SLOT_LAST}")
-        } else {
-            String::new()
-        },
-    )
 }
 
 #[cfg(test)]

@@ -103,7 +103,11 @@ fn of_abandoned() -> ClusterView {
 /// A reply in RESP3, blanks for line ends.
 fn shown(query: ClusterQuery, view: &ClusterView) -> String {
     let mut out = Vec::new();
-    encode(&query.answer(view, NOW_MS), Protocol::Resp3, &mut out);
+    encode(
+        &query.answer(view, &Topology::default(), NOW_MS),
+        Protocol::Resp3,
+        &mut out,
+    );
     let text = String::from_utf8(out).unwrap().replace("\r\n", " ");
     // Ids of nodes shortened: all of theirs are small.
     text.replace(&"0".repeat(37), "")
@@ -160,7 +164,9 @@ fn all_slots_lie_at_the_leader() {
 #[test]
 fn nodes_are_lines_of_redis_cluster() {
     let lines = |view: &ClusterView| {
-        let Reply::Verbatim(text) = ClusterQuery::ClusterNodes.answer(view, NOW_MS) else {
+        let Reply::Verbatim(text) =
+            ClusterQuery::ClusterNodes.answer(view, &Topology::default(), NOW_MS)
+        else {
             panic!("no text");
         };
         let lines = text.lines().map(|line| line.replace(&"0".repeat(37), ""));

@@ -25,7 +25,7 @@
 //! | 3 | the text that follows |
 //! | 4 | a voter is unreachable, and all were required |
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -88,6 +88,8 @@ pub struct Rpc {
     pub touches: Touches,
     /// See [`Config::reads_by_lease`](crate::config::Config::reads_by_lease).
     pub reads_by_lease: Cell<bool>,
+    /// The learners of a split that this node is proposing.
+    pub leaving: RefCell<Vec<u64>>,
 }
 
 impl Rpc {
@@ -260,7 +262,9 @@ impl Rpc {
             let to = other.member.address.parse().ok()?;
             let call = self.transport.call(&to, question.clone());
             let answer = net::within(ANSWER_WITHIN, call).await?.ok()?;
-            let points = digests::points_of(done(&answer)?)?;
+            // After a split its indexes are another group's.
+            let answer = done(&answer).filter(|_| self.group.replicates_to(other.member.id))?;
+            let points = digests::points_of(answer)?;
             let name = name(&other.member);
             Some(Told { name, points })
         };
@@ -274,11 +278,20 @@ impl Rpc {
         self.digests.compared(&own, &told);
     }
 
+    /// All digests that a node has kept.
+    pub async fn digests_of(&self, node: &NodeAddress) -> Option<Vec<digests::Point>> {
+        let call = self
+            .transport
+            .call(node, digests::question_for_all(DIGESTS));
+        let answer = net::within(ANSWER_WITHIN, call).await?.ok()?;
+        digests::points_of(done(&answer)?)
+    }
+
     /// Answers a call of another node. Its batches are taken before this returns: in the order of
     /// arrival.
     pub fn serve(self: &Rc<Self>, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         match request.first() {
-            Some(&FORWARD) => self.take_batches(request),
+            Some(&FORWARD) => self.take_batches(from, request),
             Some(&READ_INDEX) => {
                 let rpc = self.clone();
                 let said = allegiance(&request[1..]).map(|said| (from, said));
@@ -326,7 +339,7 @@ impl Rpc {
         }
     }
 
-    fn take_batches(&self, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+    fn take_batches(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let head = request.get(1..FORWARD_BYTES);
         let term = head.and_then(|head| head.first_chunk::<8>());
         let (Some(head), Some(term)) = (head, term) else {
@@ -339,7 +352,11 @@ impl Rpc {
             Some(parts) if !parts.is_empty() => parts,
             _ => return answer_now(text("truncated batches")),
         };
-        if !self.group.standing().leads {
+        // A node that leaves in a split would not meet its batch in the log, and send it again to its new group.
+        let is_leaving = !self.group.replicates_to(from) || self.leaving.borrow().contains(&from);
+        #[cfg(feature = "sim")]
+        let is_leaving = is_leaving && !rt::sim::has(rt::sim::Bug::LeaverForwards);
+        if !self.group.standing().leads || is_leaving {
             return answer_now(Bytes::from_static(&[NOT_LEADER]));
         }
         if all && self.copies.are_voters_missing() {

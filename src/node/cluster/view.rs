@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use crate::address::NodeAddress;
 use crate::raft::{Member, PeerConnection, Role};
+use crate::slot::SlotRange;
 
 /// A node's view of its cluster. An index is 0 where there is no such entry yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,6 +129,38 @@ pub enum Change {
     Demote(MemberName),
     /// Hand leadership to this voter, or to the one that has most of the log.
     Transfer(Option<MemberName>),
+    Split(SplitRequest),
+}
+
+/// `RAFT SPLIT member .. [SLOT n] [FORCE]`
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SplitRequest {
+    /// The learners that become the new group.
+    pub members: Vec<MemberName>,
+    /// Its first slot; `None`: the one that halves the bytes.
+    pub slot: Option<u16>,
+    pub force: bool,
+}
+
+impl SplitRequest {
+    fn read(words: &[&str]) -> Result<SplitRequest, String> {
+        let (mut request, mut words) = (SplitRequest::default(), words.iter());
+        while let Some(word) = words.next() {
+            if word.eq_ignore_ascii_case("force") {
+                request.force = true;
+            } else if word.eq_ignore_ascii_case("slot") {
+                let slot = words.next().ok_or("syntax error")?.parse().ok();
+                let slot = slot.filter(|slot| SlotRange::ALL.contains(*slot));
+                request.slot = Some(slot.ok_or("Invalid or out of range slot")?);
+            } else {
+                request.members.push(word.parse()?);
+            }
+        }
+        match request.members.is_empty() {
+            true => Err("syntax error".to_string()),
+            false => Ok(request),
+        }
+    }
 }
 
 impl fmt::Display for MemberName {
@@ -172,6 +205,18 @@ impl fmt::Display for Change {
             Change::Demote(name) => write!(f, "DEMOTE {name}"),
             Change::Transfer(None) => f.write_str("TRANSFER"),
             Change::Transfer(Some(name)) => write!(f, "TRANSFER {name}"),
+            Change::Split(request) => {
+                f.write_str("SPLIT")?;
+                request
+                    .members
+                    .iter()
+                    .try_for_each(|name| write!(f, " {name}"))?;
+                request
+                    .slot
+                    .iter()
+                    .try_for_each(|slot| write!(f, " SLOT {slot}"))?;
+                f.write_str(if request.force { " FORCE" } else { "" })
+            }
         }
     }
 }
@@ -198,6 +243,7 @@ impl FromStr for Change {
             ("demote", [name]) => Ok(Change::Demote(name.parse()?)),
             ("transfer", []) => Ok(Change::Transfer(None)),
             ("transfer", [name]) => Ok(Change::Transfer(Some(name.parse()?))),
+            ("split", words) => SplitRequest::read(words).map(Change::Split),
             _ => Err("syntax error".to_string()),
         }
     }

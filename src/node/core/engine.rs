@@ -22,6 +22,7 @@ use crate::node::raft_core::{Raft, SEED};
 use crate::node::raft_status::{Authority, News, NodeStatus};
 use crate::rt::mesh::Mesh;
 use crate::shard::{Router, Routing, Shard};
+use crate::slot::SlotRange;
 
 use super::auth_throttle::AuthThrottle;
 use super::barrier::Barrier;
@@ -165,6 +166,9 @@ impl Engine {
         }
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
+            raft.groups
+                .iter()
+                .for_each(|groups| groups.attach(shared.usage.clone()));
         }
         let mut out = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
@@ -231,6 +235,16 @@ impl Engine {
             Authority::Leader { has_quorum } => has_quorum,
             Authority::Lost | Authority::Down => false,
         }
+    }
+
+    /// Whether there may be other nodes, in this group or in another.
+    pub(in crate::node) fn has_other_nodes(&self) -> bool {
+        self.stand.has_peers() || self.catalog.is_partitioned()
+    }
+
+    /// The slots that this node's group serves, as far as this core has applied the log.
+    pub fn slots(&self) -> SlotRange {
+        self.catalog.slots()
     }
 
     /// How this node sees its cluster now; on the Raft core only.
@@ -311,7 +325,7 @@ impl Engine {
         }
         raft.fresh_told_ms.set(fresh_ms);
         self.barrier.oom.follow(&self.stand, &self.memory);
-        self.out.pubsub.set_peers(self.stand.has_peers());
+        self.out.pubsub.set_peers(self.has_other_nodes());
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             let message = Message::Status(self.stand.clone());
             self.out.mail.mesh.send(core, message);

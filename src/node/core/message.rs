@@ -13,6 +13,7 @@ use crate::eventual;
 use crate::keyspace::Victims;
 use crate::metrics::SlowEntry;
 use crate::node::cluster::digests::Point;
+use crate::node::groups::{Forwarded, Routes};
 use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
@@ -20,7 +21,7 @@ use crate::node::raft_status::NodeStatus;
 use crate::psync;
 use crate::pubsub;
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::shard::{Caller, Delivery, Ending, Local, ShardMessage, WaiterId};
+use crate::shard::{Caller, Delivery, Ending, Forward, Local, ShardMessage, WaiterId};
 use crate::tracking;
 
 use super::scatter_gather::{Answer, Question};
@@ -80,6 +81,12 @@ pub enum Message {
     EndWait(WaiterId, Ending),
     /// The same: its user has changed.
     Revised(WaiterId, Arc<User>),
+    /// To the Raft core: commands for other groups.
+    Forward(Vec<Forward>),
+    /// Their replies, for the receiver's connections.
+    Forwarded(Vec<Forwarded>),
+    /// From the Raft core: where the groups' leaders are.
+    Routes(Routes),
     PubSub(pubsub::Message),
     Tracking(Box<tracking::News>),
     Psync(psync::Message),

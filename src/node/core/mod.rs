@@ -11,6 +11,7 @@ pub mod message;
 pub mod monitors;
 pub mod oom;
 pub mod outbox;
+pub mod partition;
 mod removals;
 pub mod scatter_gather;
 pub mod shared;

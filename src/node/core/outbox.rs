@@ -24,12 +24,13 @@ use crate::pubsub::{PubSub, each_change};
 use crate::resp::{Args, Reply, encode_bulk};
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::session::Session;
-use crate::shard::{Caller, Delivery, Host, ShardMessage, WaiterId};
+use crate::shard::{Caller, Delivery, Forward, Host, ShardMessage, WaiterId};
 use crate::tracking::{self, ClientAt, Tracking};
 use crate::value::Digest;
 
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
+use super::partition::Partition;
 use super::scatter_gather::{Answer, Question};
 use super::shared::Shared;
 
@@ -58,6 +59,7 @@ pub(in crate::node) struct Outboxes {
     pub monitors: Monitors,
     pub tracking: Tracking,
     pub psync: Primary,
+    pub partition: Partition,
     /// The keyspace events that some observer on this node needs.
     pub asked: Events,
     /// Writes the change feed, where there is one.
@@ -102,6 +104,7 @@ impl Outboxes {
             monitors: Monitors::new(layout.cores),
             tracking: Tracking::new(core, layout, shared.trackers),
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
+            partition: Partition::new(shared.usage),
             asked: Events::NONE,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
@@ -411,6 +414,10 @@ impl<C: Clients> Listener for Link<'_, C> {
         self.out.show_call(db, spec, args);
     }
 
+    fn crosses_slots(&mut self) {
+        self.out.partition.note_cross_slot("script");
+    }
+
     fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         self.changed_by(None, at, spec, args, changes);
     }
@@ -495,6 +502,14 @@ impl<C: Clients> Host for Link<'_, C> {
             replies.shared.push((*caller, value.clone()));
         } else {
             self.reply(origin, caller, &mut |out| encode_bulk(value, out));
+        }
+    }
+
+    fn misrouted(&mut self, origin: usize, forward: Forward) {
+        match origin < self.out.layout.cores {
+            true => self.out.partition.forwards.push(forward),
+            // An empty reply has the client's node send it elsewhere.
+            false => self.out.answer_guest(&forward.caller, &mut |_| {}),
         }
     }
 

@@ -12,6 +12,7 @@ use crate::metrics::{CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, Refu
 use crate::node::cluster::acks::Awaited;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
+use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{Change, ClusterView};
 use crate::node::raft_core::Save;
 use crate::psync::{ReplicaView, Started, SyncRequest};
@@ -56,8 +57,9 @@ pub enum Question {
     /// What users were refused, or that it be forgotten.
     Refusals,
     ResetRefusals,
-    /// Raft core: how many other nodes have a write, once they are enough or after so many ms.
-    Copies(Awaited, u64),
+    /// Raft core: how many other nodes have a write, and those in other groups by their log indexes, once they are
+    /// enough or after so many ms.
+    Copies(Awaited, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(Save),
     /// Raft core: start a `SYNC` or `PSYNC`.
@@ -99,7 +101,7 @@ pub enum Answer {
     Count(usize),
     /// The connection that was asked for, if it is on the core that answers.
     Client(Option<Redirect>),
-    Cluster(Box<ClusterView>),
+    Cluster(Box<ClusterView>, Box<Topology>),
     /// So many other nodes have it.
     Copies(usize),
     Keys(Vec<Vec<u8>>),
@@ -151,6 +153,7 @@ pub struct Report {
     pub trips: Vec<(u64, Histogram)>,
     /// From the Raft core.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
+    pub topology: Topology,
 }
 
 /// Which connections `CLIENT LIST` and `CLIENT KILL` mean. Empty: all.

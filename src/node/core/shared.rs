@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use crate::changes::FeedWriter;
+use crate::node::groups::usage::Usage;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
 use crate::pubsub;
@@ -20,6 +21,7 @@ pub struct Shared {
     /// The change feed, if there is one.
     pub changes: Option<FeedWriter>,
     pub memory: MemoryUsage,
+    pub usage: Usage,
     pub fences: Fences,
     pub backend: Backend,
     /// The next id in the slow log: it orders the entries of all cores.
@@ -36,6 +38,7 @@ impl Shared {
             changes: None,
             slow_ids: Arc::default(),
             memory: MemoryUsage::new(cores),
+            usage: Usage::default(),
             fences: Fences::new(cores),
             backend: Backend::default(),
         }

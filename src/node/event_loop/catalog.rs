@@ -46,6 +46,10 @@ impl Engine {
             raft.follow_catalog(&catalog);
         }
         self.catalog = catalog;
+        if self.out.partition.follow(&self.catalog) {
+            self.follow_split();
+        }
+        self.out.pubsub.set_peers(self.has_other_nodes());
         self.eventual.follow(&self.catalog, self.shard.as_ref());
         if let Some(shard) = &mut self.shard {
             shard.record_accesses();

@@ -45,6 +45,7 @@ impl Engine {
         let mut link = self.out.link(&mut self.metrics, clients);
         shard.run(&mut link);
         self.forget_delivered();
+        self.follow_catalog();
         true
     }
 
@@ -94,6 +95,8 @@ impl Engine {
                     self.out.pubsub.skipped(index, &mut self.out.mail);
                 }
                 self.forget_delivered();
+                // The next requests are routed by the new slots.
+                self.follow_catalog();
             }
         }
         true

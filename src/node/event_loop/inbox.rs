@@ -42,6 +42,7 @@ impl Engine {
         }
         any |= self.receive_from_peers();
         any |= self.take_outgoing(clients);
+        any |= self.collect_forwarded();
         while let Some(message) = self.out.mail.to_self.pop_front() {
             any = true;
             self.take(self.core, message, clients);
@@ -51,6 +52,7 @@ impl Engine {
         any |= self.write_messages(clients);
         self.follow_catalog();
         self.follow_users(clients);
+        self.end_misplaced_waits(clients);
         if self.startup.is_recovering
             && self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0)
         {
@@ -242,8 +244,11 @@ impl Engine {
             Message::Status(stand) => {
                 self.stand = stand;
                 self.barrier.oom.follow(&self.stand, &self.memory);
-                self.out.pubsub.set_peers(self.stand.has_peers());
+                self.out.pubsub.set_peers(self.has_other_nodes());
             }
+            Message::Forward(forwards) => self.take_forwards(forwards),
+            Message::Forwarded(replies) => self.give_forwarded(replies, clients),
+            Message::Routes(routes) => self.out.partition.routes = routes,
             Message::Catalog(catalog) => self.take_catalog(catalog),
             Message::Captured(result) => {
                 if let Some(raft) = &self.raft {

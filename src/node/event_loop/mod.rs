@@ -17,6 +17,7 @@ mod inbox;
 #[cfg(test)]
 mod install_tests;
 mod main_task;
+mod partition;
 mod reclaim;
 #[cfg(feature = "sim")]
 #[doc(hidden)]

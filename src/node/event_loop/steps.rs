@@ -57,6 +57,7 @@ impl Engine {
         // The change feed may have postponed a progress report.
         self.forget_delivered();
         self.tell_new_leader();
+        self.tick_groups();
         self.out
             .psync
             .tick(&self.config, self.now_ms, &mut self.out.mail);
@@ -106,6 +107,7 @@ impl Engine {
     pub fn end_turn(&mut self) -> bool {
         self.publish_memory();
         self.hand_over();
+        self.hand_over_forwards();
         self.out.pubsub.send_to_peers(&mut self.out.mail);
         if let Some(shard) = &mut self.shard {
             self.out.psync.collect(shard, &mut self.out.mail);
@@ -144,6 +146,7 @@ impl Engine {
         self.out.mail.mesh.has_mail()
             || !self.out.mail.to_self.is_empty()
             || !self.left.reads.is_empty()
+            || !self.out.partition.forwards.is_empty()
             || self.eventual.has_commands()
             || self.out.mail.mesh.is_backed_up()
             || !self.gathers.worked.is_empty()

@@ -146,6 +146,17 @@ impl Sequencer {
         self.parker.notify();
     }
 
+    /// Refuses the batches of these nodes that are not proposed yet.
+    pub fn refuse_foreign_of(&self, nodes: &[u64]) {
+        self.state.borrow_mut().foreign.retain(|foreign| {
+            let is_refused = nodes.contains(&foreign.name.node);
+            if is_refused {
+                foreign.answer.end(Err(Unavailable::NoLeader));
+            }
+            !is_refused
+        });
+    }
+
     /// The call that is to be made to the leader.
     pub fn take_forward(&self) -> Option<Forward> {
         self.state.borrow_mut().take_forward()

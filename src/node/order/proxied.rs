@@ -202,12 +202,12 @@ fn submission(mut request: Bytes, client: u64) -> Option<Submission> {
     let writes = request.split_to(length);
     let reads = request;
     let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
+    let mut spans = Vec::new();
     for (seq, command) in commands.iter().enumerate() {
         let read = command & READ != 0;
         let rest = &mut next[usize::from(read)];
         let head = mutation::head(rest)?;
-        let waits = by_id(head.id)?.waits.is_some();
-        if waits || mutation::args(rest, head, &mut Vec::new()).is_none() {
+        if by_id(head.id)?.blocks(mutation::args(rest, head, &mut spans)?) {
             return None;
         }
         *rest = &rest[head.length..];

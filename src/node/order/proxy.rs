@@ -17,7 +17,8 @@
 //! | 8 | an index of the log that is not below that of the writes |
 //! | .. | the replies in the order of the commands: 4 bytes length, then the reply |
 //!
-//! All numbers are little-endian.
+//! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
+//! slot.
 //!
 //! Not sent, and answered with what keeps the node from serving: commands that may wait for a key, since who
 //! waits is known to the shards that he is connected to; and what reads for a client that is told of changes,
@@ -27,6 +28,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::clock;
 use crate::command::{by_id, mutation};
+use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_AGAIN_MS};
 use crate::node::raft_status::Authority;
@@ -86,7 +88,7 @@ pub struct Answers {
 
 /// A request as it is put together.
 #[derive(Default)]
-struct Request {
+pub struct Request {
     flags: u8,
     commands: Vec<u8>,
     writes: Vec<u8>,
@@ -94,7 +96,60 @@ struct Request {
 }
 
 impl Request {
-    fn bytes(&self) -> usize {
+    /// An empty request whose writes have this durability.
+    pub fn at(level: Durability) -> Request {
+        let mut request = Request::default();
+        request.raise(level);
+        request
+    }
+
+    /// Makes its writes at least this durable.
+    pub fn raise(&mut self, level: Durability) {
+        self.flags |= if level >= Durability::High { SYNC } else { 0 };
+        self.flags |= if level == Durability::All { ALL } else { 0 };
+    }
+
+    /// Adds a command, encoded as a mutation.
+    pub fn push(&mut self, command: &[u8], is_read: bool, protocol: Protocol) {
+        let (goes_to, read) = match is_read {
+            true => (&mut self.reads, READ),
+            false => (&mut self.writes, 0),
+        };
+        goes_to.extend_from_slice(command);
+        self.commands.push(match protocol {
+            Protocol::Resp2 => read,
+            Protocol::Resp3 => read | RESP3,
+        });
+    }
+
+    /// The request in `bytes`, with each write replaced by what `rewrite` appends for it. `None` if it is truncated.
+    pub fn rewritten(
+        mut bytes: &[u8],
+        mut rewrite: impl FnMut(&[u8], &mut Vec<u8>),
+    ) -> Option<Request> {
+        let mut request = Request {
+            flags: bytes.try_get_u8().ok()?,
+            ..Request::default()
+        };
+        let count = bytes.try_get_u32_le().ok()? as usize;
+        request.commands = bytes.split_off(..count)?.to_vec();
+        let length = bytes.try_get_u32_le().ok()? as usize;
+        let mut writes = bytes.split_off(..length)?;
+        while !writes.is_empty() {
+            let write = writes.split_off(..mutation::head(writes)?.length)?;
+            rewrite(write, &mut request.writes);
+        }
+        request.reads = bytes.to_vec();
+        Some(request)
+    }
+
+    /// Has the replies not wait for every voter.
+    pub fn without_all(mut self) -> Request {
+        self.flags &= !ALL;
+        self
+    }
+
+    pub fn bytes(&self) -> usize {
         self.writes.len() + self.reads.len()
     }
 
@@ -111,28 +166,20 @@ impl Request {
         self.flags |= if batch.local.all { ALL } else { 0 };
         let (mut writes, mut reads) = (batch.commands(), &batch.local.reads[..]);
         let add = |caller: &Caller| {
-            let (rest, goes_to) = match caller.read {
-                true => (&mut reads, &mut self.reads),
-                false => (&mut writes, &mut self.writes),
-            };
+            let rest = if caller.read { &mut reads } else { &mut writes };
             let length = mutation::head(rest).map_or(rest.len(), |head| head.length);
             let (command, behind) = rest.split_at(length);
             *rest = behind;
             let goes = may_go(caller, command);
             if goes {
-                goes_to.extend_from_slice(command);
-                let read = if caller.read { READ } else { 0 };
-                self.commands.push(match caller.protocol {
-                    Protocol::Resp2 => read,
-                    Protocol::Resp3 => read | RESP3,
-                });
+                self.push(command, caller.read, caller.protocol);
             }
             goes
         };
         batch.local.callers.iter().map(add).collect()
     }
 
-    fn to_bytes(&self) -> Bytes {
+    pub fn to_bytes(&self) -> Bytes {
         let length = 9 + self.commands.len() + self.bytes();
         let mut bytes = Vec::with_capacity(length);
         bytes.put_u8(self.flags);
@@ -153,7 +200,7 @@ fn may_go(caller: &Caller, command: &[u8]) -> bool {
 }
 
 /// The index and the replies of an answer; `None` where it is cut.
-fn replies_in(mut answer: Bytes) -> Option<(u64, Vec<Bytes>)> {
+pub fn replies_in(mut answer: Bytes) -> Option<(u64, Vec<Bytes>)> {
     let index = answer.try_get_u64_le().ok()?;
     let mut replies = Vec::new();
     while answer.has_remaining() {
@@ -262,7 +309,8 @@ impl State {
         for (number, went) in proxying.batches {
             let replies = went
                 .into_iter()
-                .map(|went| went.then(|| replies.next()).flatten());
+                .map(|went| went.then(|| replies.next()).flatten())
+                .map(|reply| reply.filter(|reply| !reply.is_empty()));
             let answers = Answers {
                 index,
                 replies: replies.collect(),

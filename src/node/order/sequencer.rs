@@ -31,13 +31,15 @@ use bytes::Bytes;
 
 use crate::checkpoint::{Feeder, SnapshotReader};
 use crate::clock;
-use crate::command::Rng;
+use crate::command::partition::{ACQUIRE, RELEASE};
+use crate::command::{Rng, mutation};
 use crate::error::Unavailable;
 use crate::keyspace::OrderSlice;
 use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS};
 use crate::log::Position;
 use crate::lua;
 use crate::node::raft_status::{Authority, Proposer, RaftStatus};
+use crate::raft::{Split, group_of};
 use crate::rt::Parker;
 use crate::shard::{Delivery, Local, Part};
 
@@ -201,6 +203,24 @@ impl Sequencer {
         self.parker.notify();
     }
 
+    /// A step of a split took this index. The shards run the internal command that stands for it.
+    pub fn split(&self, position: Position, split: &Split) {
+        let id = if split.is_fork { ACQUIRE } else { RELEASE };
+        let (mut command, slot) = (Vec::new(), split.group.to_string());
+        mutation::write_slices(&mut command, id, mutation::MANY, 0, &[slot.as_bytes()]);
+        let mut writer = entry::EntryWriter::new(command.len(), 1);
+        writer.push(entry::LEADER, &command);
+        let mut state = self.state.borrow_mut();
+        if split.is_fork {
+            state.leave_group();
+        }
+        state.looked_ms = 0;
+        // The command reads neither the time nor the seed.
+        state.committed(position, None, writer.seal(clock::now_ms(), 0));
+        drop(state);
+        self.parker.notify();
+    }
+
     /// Has every shard capture its keyspace as it is at this position.
     pub fn capture(&self, feeder: Feeder) {
         let mut state = self.state.borrow_mut();
@@ -219,6 +239,9 @@ impl Sequencer {
     /// of the log that is not met here: its outcome is uncertain.
     pub fn replace(&self, position: Position, supply: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
+        if group_of(position.term) != group_of(state.position.term) {
+            state.leave_group();
+        }
         state.pass_over(position);
         state.deliver(None, Bytes::new(), Vec::new());
         if let Some(Outgoing::Deliver(delivery)) = state.outgoing.back_mut()
@@ -252,6 +275,8 @@ impl Sequencer {
         let mut state = self.state.borrow_mut();
         state.digest_due = Some(slice);
         state.fresh = true;
+        drop(state);
+        self.parker.notify();
     }
 
     /// Index of the last entry with batches.
@@ -499,6 +524,12 @@ impl State {
         self.looked_ms = 0;
         self.decide(position.term);
         self.deliver_reads();
+    }
+
+    /// The log goes on as that of a new group. A read index of the old one says nothing about it.
+    fn leave_group(&mut self) {
+        (self.round, self.current) = (None, (0, 0, u64::MAX));
+        self.queue.restart_reads();
     }
 
     fn reached(&mut self, position: Position, now_ms: u64) {

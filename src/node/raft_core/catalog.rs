@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
 use crate::clock;
@@ -29,6 +30,8 @@ pub struct CatalogKeeper {
     users: RefCell<Option<Asked>>,
     /// The same, until the default user has been given back its rights, where that is asked for.
     reset: RefCell<Option<Asked>>,
+    /// The number of groups that a new cluster begins with.
+    groups: u16,
     /// What the cluster speaks, as far as this core knows.
     version: Cell<u16>,
     /// When the other members were last asked what they speak.
@@ -50,6 +53,7 @@ impl CatalogKeeper {
             lines: RefCell::new(config.lines_for_all().to_vec()),
             reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
             users: RefCell::new(Some(users)),
+            groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
             asked_ms: Cell::new(0),
             told: Rc::default(),
@@ -100,7 +104,7 @@ impl CatalogKeeper {
     /// is known.
     fn change(&self, catalog: &Catalog, is_alone: bool, spoken: Option<u16>) -> Option<Change> {
         let begins = !catalog.has_begun();
-        let (mut lines, users) = match begins || is_alone {
+        let (mut lines, users) = match begins || is_alone && !catalog.is_partitioned() {
             true => (self.differing(catalog), self.users_asked(catalog)),
             false => (Vec::new(), None),
         };
@@ -113,6 +117,11 @@ impl CatalogKeeper {
         change
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
+        if begins && self.groups > 1 && !is_alone {
+            // Only a cluster that begins at this version can begin partitioned.
+            version.filter(|version| *version >= version::SECOND)?;
+            change.rows.extend(Change::planning(self.groups).rows);
+        }
         match version {
             Some(version) => Some(change.with_version(version)),
             None if begins => Some(change.with_version(catalog.version())),
@@ -163,7 +172,10 @@ fn is_due(since_ms: u64) -> bool {
 
 impl Raft {
     /// The catalog is this from now on.
-    pub fn follow_catalog(&self, catalog: &Catalog) {
+    pub fn follow_catalog(&self, catalog: &Arc<Catalog>) {
+        if let Some(groups) = &self.groups {
+            groups.follow_catalog(catalog.clone());
+        }
         self.follow_memory(catalog);
         self.sequencer
             .set_evicts(catalog.eviction().policy.is_some() && !catalog.follows());
@@ -199,7 +211,8 @@ impl Raft {
     /// Whether a node that has run its log may serve: one that is alone does so at its newest
     /// version, with the settings that its file has for all nodes.
     pub fn is_settled(&self, catalog: &Catalog) -> bool {
-        if !self.is_alone() {
+        // The only node of a group has no say over what all groups share.
+        if !self.is_alone() || catalog.is_partitioned() {
             return true;
         }
         let feed_writer = &self.catalog;
@@ -264,7 +277,8 @@ impl Raft {
         let change = change.or_else(|| feed_writer.default_user_reset(catalog));
         match change {
             Some(_) => feed_writer.proposed_ms.set(Some(clock::steady_ms())),
-            None => feed_writer.forget_lines(catalog),
+            None if catalog.has_begun() => feed_writer.forget_lines(catalog),
+            None => {}
         }
         change
     }

@@ -9,7 +9,8 @@ use std::cell::Cell;
 use crate::catalog::{Catalog, Change};
 use crate::clock;
 use crate::config::Config;
-use crate::limits::VERSIONS_ASKED_MS;
+use crate::limits::{SPLIT_ADVICE_PERCENT, VERSIONS_ASKED_MS};
+use crate::node::raft_status::Authority;
 use crate::rt::memory;
 
 use super::Raft;
@@ -24,6 +25,7 @@ pub struct MemoryKeeper {
     /// The leader has said that memory is full.
     pub is_full: Cell<bool>,
     proposed_ms: Cell<Option<u64>>,
+    has_advised: Cell<bool>,
 }
 
 impl MemoryKeeper {
@@ -39,6 +41,31 @@ impl Raft {
         let bytes = config.memory_bytes_max(memory::there_is());
         self.memory.own_bytes.set(bytes);
         self.find_limit(None);
+    }
+
+    /// On the leader of a cluster that does not evict: warns when `bytes` of data near the limit.
+    pub fn advise_split(&self, catalog: &Catalog, bytes: u64) {
+        let percent = (bytes * 100)
+            .checked_div(self.memory.limit().0)
+            .unwrap_or(0);
+        if percent < SPLIT_ADVICE_PERCENT / 2 {
+            self.memory.has_advised.set(false);
+        }
+        let leads = matches!(
+            self.sequencer.standing().0.authority,
+            Authority::Leader { .. }
+        );
+        let grows = catalog.eviction().policy.is_none() && !catalog.has_unowned_keys();
+        if percent >= SPLIT_ADVICE_PERCENT
+            && leads
+            && grows
+            && !self.memory.has_advised.replace(true)
+        {
+            tracing::warn!(
+                "the data takes {percent} % of the smallest maxmemory: raise it, or use RAFT SPLIT before it is \
+                 full, because the new nodes must hold all data once"
+            );
+        }
     }
 
     /// Takes over what the catalog says of memory.

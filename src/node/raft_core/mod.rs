@@ -62,6 +62,7 @@ use crate::metrics::PersistenceInfo;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::Cluster;
+use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
 use crate::raft::{Group, Member};
@@ -89,6 +90,8 @@ pub struct Raft {
     pub state_machine: Rc<StateMachine>,
     /// Absent where no port is left for peers.
     pub cluster: Option<Rc<Cluster>>,
+    /// Present with `cluster`.
+    pub groups: Option<Rc<Groups>>,
     pub cluster_id: Rc<ClusterId>,
     pub digests: Rc<Digests>,
     pub catalog: CatalogKeeper,
@@ -173,6 +176,9 @@ impl Raft {
         if let Some(cluster) = &self.cluster {
             cluster.rpc.run();
         }
+        if let Some(groups) = &self.groups {
+            groups.send();
+        }
         proposed
     }
 
@@ -242,6 +248,7 @@ impl Raft {
         let has_mail = || {
             let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
             rpc.is_some_and(|rpc| rpc.relay.has_mail() || rpc.eventual.has_questions())
+                || self.groups.as_ref().is_some_and(|groups| groups.has_work())
         };
         self.sequencer.has_work() || self.recovered.get() || has_mail()
     }
@@ -258,6 +265,14 @@ impl Raft {
         else {
             return;
         };
+        // A split compares them itself, faster.
+        if self
+            .groups
+            .as_ref()
+            .is_some_and(|groups| groups.is_splitting())
+        {
+            return;
+        }
         let (written, last) = (
             self.sequencer.written_index(),
             self.sequencer.position().index,
@@ -273,9 +288,10 @@ impl Raft {
     /// Starts a checkpoint when the log has grown past `log_bytes_max`. About ten times a second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::steady_ms();
-        if !self
-            .state_machine
-            .take_due(self.log.bytes(), log_bytes_max, now_ms)
+        if self.state_machine.is_splitting()
+            || !self
+                .state_machine
+                .take_due(self.log.bytes(), log_bytes_max, now_ms)
         {
             return;
         }

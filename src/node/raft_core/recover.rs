@@ -24,6 +24,7 @@ use crate::log::directory::DirectoryLock;
 use crate::log::meta::Meta;
 use crate::node::cluster::membership::{self, draw_id};
 use crate::node::cluster::survey;
+use crate::node::groups::stored_map;
 use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, SurvivorState};
 use crate::rt::{Doorbell, Runtime, backend};
@@ -130,7 +131,7 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
     let votes = Votes(meta.clone());
     let begun = remains.begin_anew(&*log, &votes, &member).await;
     begun.map_err(failed)?;
-    membership::begin_anew(&meta, member.id)
+    membership::begin_anew(&meta, member.id, !stored_map(&meta).is_empty())
         .await
         .map_err(failed)?;
     keep_no_longer(&*log)?;

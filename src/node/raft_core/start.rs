@@ -1,6 +1,6 @@
 //! Starting a node's Raft core: what its disk keeps, its group, its place in the cluster.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::path::Path;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -24,9 +24,10 @@ use crate::node::cluster::acks::Acks;
 use crate::node::cluster::bootstrap::Promise;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
-use crate::node::cluster::membership::{self, Beginning, Cluster};
+use crate::node::cluster::membership::{self, Beginning, Cluster, Preference};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::touches::Touches;
+use crate::node::groups::{Groups, stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
 use crate::raft::{
@@ -196,6 +197,7 @@ pub async fn start_raft_on(
     let (log, clocks) = (timed(log, clockwork.clone()), clockwork.clone());
     let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
     let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
+    state_machine.map.replace(stored_map(&meta));
     let options = GroupOptions {
         may_vote: !is_behind,
         ..group_options(config, &own, is_new && beginning == Beginning::Alone)
@@ -220,6 +222,7 @@ pub async fn start_raft_on(
             digests: digests.clone(),
             copies: copies.clone(),
             reads_by_lease: Cell::new(false),
+            leaving: RefCell::default(),
         });
         let cluster = Rc::new(Cluster {
             rpc,
@@ -231,6 +234,9 @@ pub async fn start_raft_on(
             finder,
             promise,
             unheard: RefCell::default(),
+            preference: Preference::of(config),
+            map: state_machine.map.clone(),
+            partitioner: OnceCell::new(),
         });
         cluster.clone().enter(beginning, is_behind);
         cluster
@@ -242,6 +248,7 @@ pub async fn start_raft_on(
         group,
         log,
         state_machine,
+        groups: cluster.clone().map(Groups::start),
         cluster,
         cluster_id,
         digests,

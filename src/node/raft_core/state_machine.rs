@@ -15,11 +15,12 @@ use futures::stream::StreamExt;
 use crate::checkpoint::{Origin, Store, Writer};
 use crate::clock;
 use crate::error::Unavailable;
-use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS};
+use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS, SPLIT_WAIT_MS};
 use crate::log::{Log, Position};
+use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
-use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
 use crate::rt::{Moment, net};
 
 use super::backlog::Backlog;
@@ -37,6 +38,8 @@ pub struct StateMachine {
     applied_index: Cell<Option<u64>>,
     /// The newest membership, opaque.
     pub membership: RefCell<Bytes>,
+    /// The groups of the cluster. A split in the log adds to them.
+    pub map: Rc<RefCell<GroupMap>>,
     /// Shards that have not captured their part of the checkpoint under way, and who waits.
     capturing: RefCell<Option<Capturing>>,
     /// A checkpoint that another node sends.
@@ -101,6 +104,7 @@ impl StateMachine {
             backlog: Backlog::default(),
             applied_index: Cell::new(newest.map(|meta| meta.origin.index)),
             membership: RefCell::new(membership.unwrap_or_default().into()),
+            map: Rc::default(),
             capturing: RefCell::new(None),
             incoming: Incoming::default(),
             saves: Saves::default(),
@@ -177,8 +181,30 @@ impl StateMachine {
         self.status.borrow().installed
     }
 
-    async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
+    /// Whether nodes that leave in a split are still members, as of the applied log. They may yet need the split entry,
+    /// so no checkpoint may cover it.
+    pub fn is_splitting(&self) -> bool {
+        is_splitting(&self.membership.borrow())
+    }
+
+    /// Waits until a checkpoint may begin.
+    async fn await_turn(&self) -> io::Result<()> {
+        let begun = Moment::now();
         self.clear_the_way().await?;
+        while self.is_splitting() {
+            if begun.elapsed() > Duration::from_millis(SPLIT_WAIT_MS) {
+                return Err(io::Error::other(
+                    "a split is in progress, and the new group has no leader yet",
+                ));
+            }
+            crate::rt::sleep(Duration::from_millis(LOG_ROOM_AGAIN_MS)).await;
+            self.clear_the_way().await?;
+        }
+        Ok(())
+    }
+
+    async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
+        self.await_turn().await?;
         let position = self.sequencer.position();
         let origin = Origin {
             term: position.term,
@@ -302,6 +328,16 @@ impl Applier for StateMachine {
             *self.membership.borrow_mut() = membership;
         }
         self.sequencer.skipped(position);
+    }
+
+    fn split(&self, position: Position, membership: Bytes, split: Split) {
+        self.map.borrow_mut().note_split(&split);
+        if self.is_witness.get() {
+            return self.skip(position, Some(membership));
+        }
+        self.advance_applied(position.index);
+        *self.membership.borrow_mut() = membership;
+        self.sequencer.split(position, &split);
     }
 
     fn has_room(&self) -> bool {

@@ -3,8 +3,9 @@
 use crate::address::NodeAddress;
 use crate::catalog::version;
 use crate::metrics::Histogram;
+use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterCounters, ClusterView, Indexes, MemberView, address_of};
-use crate::raft::{Applier, Role};
+use crate::raft::{Applier, Role, shown_term};
 
 use super::Raft;
 
@@ -30,6 +31,12 @@ impl Raft {
     fn shown_replication_id(&self) -> u64 {
         let asked_for = self.replication_id.get();
         asked_for.unwrap_or_else(|| self.cluster_id.known())
+    }
+
+    /// How this node sees the groups of its cluster now.
+    pub fn topology(&self) -> Topology {
+        let groups = self.groups.as_ref();
+        groups.map(|groups| groups.topology()).unwrap_or_default()
     }
 
     /// How this node sees its cluster now.
@@ -65,7 +72,7 @@ impl Raft {
             replication_id: self.shown_replication_id(),
             memory_limit: self.memory.limit(),
             role: state.role,
-            term: state.term,
+            term: shown_term(state.term),
             version: self.catalog.version(),
             version_spoken: version::spoken(),
             leader_id: state.leader,

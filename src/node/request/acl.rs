@@ -9,8 +9,7 @@ use std::sync::Arc;
 use crate::acl::{DEFAULT, Password, is_name, merged, without_clear_text};
 use crate::client::{Client, Flow, Request, answer};
 use crate::command::{
-    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, mutation, reading, redacted, user_show,
-    users_of_file,
+    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, reading, redacted, user_show, users_of_file,
 };
 use crate::config::replace_file;
 use crate::node::core::engine::Engine;
@@ -143,8 +142,7 @@ fn change_users(
     arguments: &[impl AsRef<[u8]>],
 ) -> Flow {
     let arguments = OwnedArgs::unnamed(arguments);
-    let (args, durability) = (arguments.args(), client.session.durability);
-    engine.push_write(client, id, command, mutation::MANY, args, durability);
+    engine.write_shared(client, id, command, arguments.args());
     Flow::Continue
 }
 

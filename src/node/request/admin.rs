@@ -106,6 +106,12 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         );
         return answer(client, Err(Error::new(text)));
     }
+    let mut for_all = changes.for_all.iter();
+    if engine.catalog.is_partitioned() && for_all.any(|(name, _)| name == "eventual-databases") {
+        let text = "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - a partitioned \
+                    cluster has no eventual databases";
+        return answer(client, Err(Error::fixed(text)));
+    }
     if config.tls_port() != 0
         && let Some(name) = changes.own.iter().find(|name| name.is_of_client_tls())
         && let Err(why) = tls::Settings::of(&config).server()
@@ -165,9 +171,7 @@ fn set_for_all(
     settings: &[(String, String)],
 ) -> Flow {
     let change = OwnedArgs::unnamed([Change::of_settings(settings).to_bytes()]);
-    let args = change.args();
-    let durability = client.session.durability;
-    engine.push_write(client, id, CATALOG, mutation::MANY, args, durability);
+    engine.write_shared(client, id, CATALOG, change.args());
     Flow::Continue
 }
 

@@ -16,7 +16,7 @@ use crate::client::{Client, Flow};
 use crate::clock;
 use crate::command::{
     FOLLOW, Flags, Group, Keys, READ_ONLY, REFUSED, Route, Spec, may_write, mutation, permits,
-    queued_command,
+    placement, queued_command,
 };
 use crate::error::Unavailable;
 use crate::limits::{ARGS_MAX_VERSION_1, BATCH_PATIENCE_MS};
@@ -89,6 +89,10 @@ impl Engine {
         }
         // It waits for no leader, and has its own account of the memory.
         if self.eventual.has(client.session.db) && is_eventual(spec) {
+            return Ok(spec);
+        }
+        // Memory and leadership are another group's to check.
+        if self.catalog.is_partitioned() && !self.runs_here(placement(spec, args)) {
             return Ok(spec);
         }
         if let Some(error) = self.refused_by_source(spec) {

@@ -60,6 +60,8 @@ pub(super) const FUNCTIONS: Functions = &[
     ("raft|promote", change),
     ("raft|demote", change),
     ("raft|transfer", change),
+    ("raft|split", change),
+    ("raft|groups", view!(RaftGroups)),
 ];
 
 /// `ROLE`. The state of the link to a source is in the Raft core's report.

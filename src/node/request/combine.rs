@@ -144,12 +144,14 @@ impl Engine {
                 _ => Reply::Null,
             },
             Purpose::Cluster(query) => match answers.first() {
-                Some(Answer::Cluster(view)) => query.answer(view, clock::now_ms()),
+                Some(Answer::Cluster(view, topology)) => {
+                    query.answer(view, topology, clock::now_ms())
+                }
                 _ => Reply::Null,
             },
             Purpose::ReplicaRole => self.role(answers).unwrap_or(Reply::Null),
             Purpose::Sentinel(query) => match answers.first() {
-                Some(Answer::Cluster(view)) => {
+                Some(Answer::Cluster(view, _)) => {
                     query.answer(view, self.config.sentinel_master_name())
                 }
                 _ => Reply::Null,
@@ -178,7 +180,7 @@ impl Engine {
             Some(source) if source.is_followed() && view.is_leader() => {
                 replica_role(source, report.following.as_ref())
             }
-            _ => ClusterQuery::Role.answer(view, clock::now_ms()),
+            _ => ClusterQuery::Role.answer(view, &report.topology, clock::now_ms()),
         })
     }
 
@@ -230,6 +232,8 @@ impl Engine {
                 let following = report.following.as_ref();
                 self.put_source(&mut snapshot.replication, view.is_leader(), following);
                 snapshot.raft = raft_fields(view);
+                snapshot.cluster = report.topology.fields(view);
+                snapshot.cluster.extend(self.out.partition.usage.fields());
                 snapshot.persistence = persistence.clone();
                 snapshot.memory.limit_counting = view.memory_limit;
                 snapshot.has_quorum = view.has_quorum;
@@ -285,6 +289,7 @@ impl Engine {
             port: self.config.client_port(),
             bind: self.config.bind().join(","),
             redirects: self.barrier.redirects(),
+            is_partitioned: self.catalog.is_partitioned(),
             now_us: clock::now_us(),
             started_ms: self.startup.began_ms,
             executable: std::env::current_exe()

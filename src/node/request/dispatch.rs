@@ -167,19 +167,31 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { spec, args, .. } = request;
+        let spec = request.spec;
         if self.eventual.has(client.session.db) && is_eventual(spec) {
             return self.run_eventual(client, request);
         }
+        let is_plain = spec.is_single_key() && self.out.partition.slots.is_none();
+        if is_plain || spec.route == Route::Session {
+            return self.route_here(client, request, durability);
+        }
+        self.route_placed(client, request, durability)
+    }
+
+    /// Carries out a request in this node's group.
+    #[inline]
+    pub(super) fn route_here(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let Request { spec, args, .. } = request;
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
             self.free_ms = self.now_ms;
         }
         match spec.route {
-            Route::Read | Route::Write
-                if spec
-                    .waits
-                    .is_some_and(|waits| (waits.timeout_ms)(args).is_some()) =>
-            {
+            Route::Read | Route::Write if spec.blocks(args) => {
                 self.block(client, request, durability)
             }
             Route::Read => self.read(client, request),

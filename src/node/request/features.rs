@@ -81,7 +81,7 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
         Err(error) => return engine.refuse(client, error),
     };
     let to = (request.id, client.await_remote());
-    let peers = engine.stand.has_peers().then_some(engine.layout.raft_core);
+    let peers = engine.has_other_nodes().then_some(engine.layout.raft_core);
     let questions = audience(0..engine.layout.cores, peers, query.clone());
     engine.gathers.scatter(
         &mut engine.out.mail,
@@ -154,7 +154,7 @@ impl Engine {
         id: u64,
         scripts: Scripts<'_>,
     ) -> bool {
-        let (out, has_peers) = (&mut self.out, self.stand.has_peers());
+        let (has_peers, out) = (self.has_other_nodes(), &mut self.out);
         let node = (&*self.catalog, has_peers);
         out.pubsub
             .take_census(client, scripts, node, |query, cores| {

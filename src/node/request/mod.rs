@@ -5,6 +5,7 @@
 //!   session    answered here (PING, HELLO, SELECT ..)
 //!   read       this core's shard at once; another's by one message a turn and core
 //!   write      into the turn's batch
+//!   partition  for another group: forwarded or redirected
 //!   features   pub/sub, tracking, eventual databases, PSYNC: handed to their modules
 //!   admin ..   asks all cores, or the Raft core, and makes one reply of the answers
 //! ```
@@ -22,6 +23,7 @@ pub mod dispatch;
 mod features;
 mod functions;
 mod monitor;
+mod partition;
 mod read;
 mod report;
 mod save;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::future::{OptionFuture, join};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::client::Clients;
@@ -81,6 +82,8 @@ impl Engine {
             Question::AbortShutdown => Answer::Count(save::abort_shutdowns(self, clients)),
             Question::ResetCounts => {
                 self.metrics.reset();
+                self.out.partition.report_cross_slot();
+                self.out.partition.usage.reset();
                 if let Some(shard) = &self.shard {
                     shard
                         .keyspace()
@@ -122,7 +125,7 @@ impl Engine {
                 Answer::Done(Ok(()))
             }
             Question::Cluster => match &self.raft {
-                Some(raft) => Answer::Cluster(Box::new(raft.cluster_view())),
+                Some(raft) => Answer::Cluster(raft.cluster_view().into(), raft.topology().into()),
                 None => return,
             },
             Question::Eventual(question) => Answer::Eventual(self.eventual().answer(&question)),
@@ -190,8 +193,20 @@ impl Engine {
         Logging::follow(self.config.log_level());
     }
 
+    /// Adds this core's figures to the node's.
+    pub(in crate::node) fn report_usage(&mut self) {
+        self.out.partition.report_cross_slot();
+        if let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_lent()) {
+            let databases = || shard.keyspace().databases();
+            let keys = databases().map(|db| db.len() as u64).sum();
+            let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
+            self.out.partition.usage.set_size(self.core, keys, bytes);
+        }
+    }
+
     fn report(&mut self, clients: &mut impl Clients) -> Report {
         self.publish_memory();
+        self.report_usage();
         let mut report = Report {
             used_bytes: self.memory.bytes(),
             metrics: self.metrics.clone(),
@@ -242,6 +257,7 @@ impl Engine {
         report.tracked = self.out.tracking.tracked();
         if let Some(raft) = &self.raft {
             let written_index = raft.sequencer.written_index();
+            report.topology = raft.topology();
             report.replicas = self.out.psync.views(written_index, self.now_ms);
         }
         report.trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
@@ -267,24 +283,32 @@ impl Engine {
             parker.notify();
         };
         match question {
-            Question::Copies(awaited, round_ms) => {
-                let copies = raft.copies.clone();
+            Question::Copies(awaited, written, round_ms) => {
+                let (copies, groups) = (raft.copies.clone(), raft.groups.clone());
                 let patience = Duration::from_millis(round_ms);
                 rt::spawn(async move {
-                    answer(match copies.awaited(awaited, patience).await {
-                        Ok(others) => Answer::Copies(others),
+                    let elsewhere = groups
+                        .as_ref()
+                        .map(|groups| groups.acks(awaited, &written, patience));
+                    let (own, elsewhere) = join(
+                        copies.awaited(awaited, patience),
+                        OptionFuture::from(elsewhere),
+                    )
+                    .await;
+                    answer(match own {
+                        Ok(others) => Answer::Copies(others.min(elsewhere.unwrap_or(others))),
                         Err(error) => Answer::Done(Err(error.to_string())),
                     });
                 });
             }
             Question::Members => {
-                let mut view = Box::new(raft.cluster_view());
+                let (mut view, topology) = (Box::new(raft.cluster_view()), raft.topology());
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     if let Some(cluster) = cluster {
                         cluster.rpc.complete(&mut view).await;
                     }
-                    answer(Answer::Cluster(view));
+                    answer(Answer::Cluster(view, topology.into()));
                 });
             }
             Question::Change(asked) => {

@@ -16,16 +16,18 @@
 
 use crate::client::{Client, Flow, Request, answer, write_command};
 use crate::command::{
-    EXEC, Flags, Route, Spec, VERSION, by_id, is_following, mutation, queued_command,
+    EXEC, Flags, Route, Spec, VERSION, by_id, is_following, mutation, placement, queued_command,
     refused_by_eventual, write_watched,
 };
+use crate::config::Durability;
 use crate::eventual::NO_WATCH;
 use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::node::core::engine::Engine;
 use crate::pubsub::Scripts;
-use crate::resp::{Error, OwnedArgs, Reply, reply_bytes, reply_line};
+use crate::resp::{Args, Error, OwnedArgs, Reply, reply_bytes, reply_line};
 use crate::session::{Progress, Transaction, Watched};
-use crate::slot::slot_of;
+use crate::shard::Forward;
+use crate::slot::{Placement, slot_of};
 
 use super::dispatch::is_eventual;
 use super::functions::{Functions, function};
@@ -147,8 +149,18 @@ impl Engine {
         {
             return self.refuse(client, error);
         }
-        let mut queued = Vec::new();
         let (id, db) = (spec.id, transaction.db);
+        let is_known = transaction.placement.is_refused() && self.out.partition.slots.is_none();
+        let placed = match own || is_known {
+            true => Placement::Anywhere,
+            false => placement(spec, args),
+        };
+        if !self.runs_here(placed)
+            && let Some(error) = self.refusal(placed)
+        {
+            return self.refuse(client, error);
+        }
+        let mut queued = Vec::new();
         write_command(
             client,
             &self.catalog,
@@ -166,6 +178,7 @@ impl Engine {
         transaction.writes |= spec.writes();
         transaction.grows |= spec.flags.has(Flags::DENYOOM) && !own;
         transaction.has_own |= own;
+        transaction.placement = transaction.placement.and(placed);
         transaction.queued.push_back(queued);
         answer(client, Ok(Reply::Simple("QUEUED")))
     }
@@ -178,25 +191,24 @@ impl Engine {
         }
         // What WATCH asked for must be here first.
         let held = client.awaits_version() || client.has_remote();
-        if held || !self.has_room() && !self.is_all_apart(client) {
+        if held || self.awaits_old_routes(client) {
+            return Flow::Wait;
+        }
+        let placed = self.placement_of_transaction(client);
+        let is_here = self.runs_here(placed);
+        let has_room = match is_here {
+            true => self.has_room() || self.is_all_apart(client),
+            false => !self.awaits_forwarded(client, placed),
+        };
+        if !has_room {
             return Flow::Wait;
         }
         let Some(mut transaction) = client.session.transaction.take() else {
             return Flow::Continue;
         };
-        if transaction.broken {
+        if let Some(error) = self.abort_reason(&transaction, placed) {
             client.session.unwatch();
-            let text = "EXECABORT Transaction discarded because of previous errors.";
-            client.refuse(Error::fixed(text));
-            return Flow::Continue;
-        }
-        if transaction.grows && self.is_memory_full() {
-            client.session.unwatch();
-            let text = format!(
-                "EXECABORT Transaction discarded because of: {}",
-                Error::OUT_OF_MEMORY.0
-            );
-            client.refuse(Error::new(text));
+            client.refuse(error);
             return Flow::Continue;
         }
         // A database may have become eventual since.
@@ -243,12 +255,7 @@ impl Engine {
                 return self.execute_own(client, id);
             }
         }
-        if writes {
-            let durability = client.session.durability;
-            self.push_write(client, id, EXEC, mutation::MANY, args, durability);
-        } else {
-            self.push_read(client, id, EXEC, mutation::MANY, args);
-        }
+        self.send_transaction(client, id, args, placed, writes);
         if has_own && !client.is_idle() {
             client.keep_last();
             return Flow::Wait;
@@ -256,6 +263,59 @@ impl Engine {
         // Sent, or refused at once.
         client.session.transaction = None;
         Flow::Continue
+    }
+
+    /// The placement of a connection's queued commands and watched keys.
+    fn placement_of_transaction(&self, client: &Client) -> Placement {
+        let queued = client.session.transaction.as_ref().map(|one| one.placement);
+        let watched = client.session.watched.iter();
+        let watched = watched.map(|one| Placement::Slot(slot_of(&one.key)));
+        watched.fold(queued.unwrap_or_default(), Placement::and)
+    }
+
+    /// Why `EXEC` discards a transaction, if it does.
+    fn abort_reason(&self, transaction: &Transaction, placed: Placement) -> Option<Error> {
+        if transaction.broken {
+            let text = "EXECABORT Transaction discarded because of previous errors.";
+            return Some(Error::fixed(text));
+        }
+        if !self.runs_here(placed) {
+            return self.refusal(placed);
+        }
+        (transaction.grows && self.is_memory_full()).then(|| {
+            let why = Error::OUT_OF_MEMORY.0;
+            Error::new(format!("EXECABORT Transaction discarded because of: {why}"))
+        })
+    }
+
+    /// Sends the logged `EXEC` to the group that runs it.
+    fn send_transaction(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        args: Args<'_>,
+        placed: Placement,
+        writes: bool,
+    ) {
+        let (durability, is_here) = (client.session.durability, self.runs_here(placed));
+        if let Some(spec) = by_id(EXEC).filter(|_| self.out.partition.slots.is_some()) {
+            self.note_scripts(spec, args, !is_here);
+            if !is_here {
+                return self.forward(
+                    client,
+                    Request { id, spec, args },
+                    placed,
+                    (writes, durability),
+                );
+            }
+        }
+        if placed.is_refused() {
+            self.out.partition.note_cross_slot("exec");
+        }
+        match writes {
+            true => self.push_write(client, id, EXEC, mutation::MANY, args, durability),
+            false => self.push_read(client, id, EXEC, mutation::MANY, args),
+        }
     }
 
     /// Goes on with a transaction whose commands on keys were sent: once they have been answered,
@@ -359,8 +419,18 @@ impl Engine {
         {
             return self.refuse(client, too_large());
         }
-        if !client.has_room_for(keys) || !self.has_room() || client.has_remote() {
+        let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
+        let placed = slots.fold(Placement::Anywhere, Placement::and);
+        let is_here = self.runs_here(placed);
+        if let Some(error) = self.refusal(placed).filter(|_| !is_here) {
+            return self.refuse(client, error);
+        }
+        let has_room = client.has_room_for(keys) && (self.has_room() || !is_here);
+        if !has_room || client.has_remote() || self.awaits_old_routes(client) {
             return Flow::Wait;
+        }
+        if placed.is_refused() {
+            self.out.partition.note_cross_slot("watch");
         }
         client.session.watched_bytes += bytes;
         let db = client.session.db;
@@ -375,8 +445,19 @@ impl Engine {
             let seq = client.await_version(watched, at + 1 == args.len());
             client.reads.begin();
             let caller = self.read_caller(client, id, seq);
-            self.writes.push_read(caller, behind, |reads| {
-                mutation::write_slices(reads, VERSION, slot_of(key), db, &[key]);
+            let write =
+                |out: &mut Vec<u8>| mutation::write_slices(out, VERSION, slot_of(key), db, &[key]);
+            if is_here {
+                self.writes.push_read(caller, behind, write);
+                continue;
+            }
+            let mut command = Vec::new();
+            write(&mut command);
+            self.out.partition.forwards.push(Forward {
+                caller,
+                placement: placed,
+                command,
+                level: Durability::Low,
             });
         }
         Flow::Continue

@@ -76,7 +76,11 @@ fn wait_for_copies(
         began_on_primary: !engine.catalog.follows(),
     };
     client.is_pausing = replicas > 0 && until_ms > 0;
-    let question = Question::Copies(awaited, round_ms(&awaited));
+    let question = Question::Copies(
+        awaited,
+        client.forwarding.written.clone(),
+        round_ms(&awaited),
+    );
     engine.ask_raft(client, id, question, Purpose::Copies(awaited))
 }
 
@@ -165,9 +169,12 @@ pub(super) fn waits_on(
         return true;
     }
     let (to, purpose) = ((gather.client, gather.seq), Purpose::Copies(awaited));
+    let written = clients
+        .client(gather.client)
+        .map(|one| one.forwarding.written.clone());
     let question = (
         engine.layout.raft_core,
-        Question::Copies(awaited, round_ms(&awaited)),
+        Question::Copies(awaited, written.unwrap_or_default(), round_ms(&awaited)),
     );
     engine
         .gathers

@@ -7,6 +7,7 @@ use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 
 use super::Group;
+use super::split::hide_later_group;
 use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
@@ -55,6 +56,7 @@ impl Group {
         }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
         let answer = installed.map_err(|error| io::Error::other(error.to_string()))?;
+        hide_later_group(vote, answer.vote)?;
         // openraft answers at once if it knows these entries to be committed, even while they are
         // being written. The leader would count this node for `all` and `WAIT`.
         if answer.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {

@@ -130,6 +130,7 @@ impl Group {
         if self.members_now().get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
         }
+        refuse_leaving(&self.members_now(), id)?;
         // Others may change the membership while this one waits.
         self.wait_caught_up(id, patience).await?;
         let _changing = self.begin_change().await?;
@@ -137,6 +138,7 @@ impl Group {
         if members.voter_ids().any(|voter| voter == id) {
             return Ok(());
         }
+        refuse_leaving(&members, id)?;
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
         refuse_few_with_data(&members, &voters)?;
         self.refuse_lost_quorum(voters).await?;
@@ -182,7 +184,10 @@ impl Group {
         let Some(known) = members.get_node(&member.id) else {
             return invalid(format!("node {} is not a member", member.id));
         };
-        let node = Node::from(&member);
+        let node = Node {
+            leaves_for: known.leaves_for,
+            ..Node::from(&member)
+        };
         if *known == node {
             return Ok(());
         }
@@ -260,7 +265,7 @@ impl Group {
     }
 
     /// Makes a change, through a joint configuration where votes change.
-    async fn change(&self, changes: Changes) -> Result<(), ChangeError> {
+    pub(super) async fn change(&self, changes: Changes) -> Result<(), ChangeError> {
         let before = *self.members_now().log_id();
         let patience = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         let change = self.raft.change_membership(changes, true);
@@ -298,6 +303,13 @@ fn refuse_few_with_data(
         .filter_map(|id| Some(members.get_node(id)?.member(*id)));
     match refuse_witnesses(&voters.collect::<Vec<_>>()) {
         Some(why) => invalid(why),
+        None => Ok(()),
+    }
+}
+
+fn refuse_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
+    match members.get_node(&id).and_then(|node| node.leaves_for) {
+        Some(group) => invalid(format!("node {id} is leaving for group {group}")),
         None => Ok(()),
     }
 }

@@ -12,14 +12,16 @@ use openraft::raft::{
 use crate::raft::types::{LogId, Types, Vote};
 
 use super::Group;
+use super::split::{FORK_POLL, hide_later_group};
 
 impl Group {
     /// Entries, or a heartbeat, of a leader.
     pub(in crate::raft) async fn answer_append(
         &self,
-        request: AppendEntriesRequest<Types>,
+        mut request: AppendEntriesRequest<Types>,
     ) -> io::Result<AppendEntriesResponse<Types>> {
         let vote = request.vote;
+        let stopped_at = self.stop_at_split(&mut request);
         if self.pending.is_blocked() {
             self.note_leader_hint(vote);
             self.reject_if_stuck()?;
@@ -33,8 +35,14 @@ impl Group {
             crate::raft::probe::report_answer(vote, Some(last));
             self.assert_written(vote, last);
         }
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.hear_leader();
+        match answer {
+            AppendEntriesResponse::HigherVote(own) => hide_later_group(vote, own)?,
+            _ => self.hear_leader(),
+        }
+        if stopped_at.is_some() && matches!(answer, AppendEntriesResponse::Success) {
+            // The leader sends the rest again at once, until the split is committed.
+            crate::rt::sleep(FORK_POLL).await;
+            return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
         }
         Ok(answer)
     }
@@ -65,6 +73,7 @@ impl Group {
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
+        self.fork_for(&request).await?;
         self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
@@ -84,6 +93,7 @@ impl Group {
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
+        self.fork_for(&request).await?;
         self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);

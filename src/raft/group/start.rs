@@ -87,6 +87,7 @@ impl Group {
             vote_state,
             voters,
         };
+        group.recall_split().await;
         group.elect_if_alone().await;
         group.watch(addresses);
         Ok(group)

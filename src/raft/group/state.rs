@@ -5,6 +5,7 @@ use std::fmt;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::raft::lineage::{is_fork, shown_term};
 use crate::raft::types::Node;
 
 use super::followers::{answered, matched};
@@ -39,6 +40,8 @@ impl fmt::Display for Role {
 pub struct MemberState {
     pub member: Member,
     pub is_voter: bool,
+    /// The group that it leaves for in a split.
+    pub leaves_for: Option<u16>,
     /// The last entry that it is known to have. Only the leader knows of others.
     pub matched_index: Option<u64>,
     /// For how many ms it has not answered the leader, or, where it leads, been heard; 0 for the
@@ -122,6 +125,7 @@ impl Group {
         };
         let hint = self.leader_hint();
         let term = hint.map_or(metrics.current_term, |hint| hint.term);
+        let leader = hint.map(|hint| hint.node_id).or(metrics.current_leader);
         let role = match metrics.state {
             _ if failure.is_some() => Role::Down,
             ServerState::Learner => Role::Learner,
@@ -135,8 +139,8 @@ impl Group {
             node_id: metrics.id,
             role,
             term,
-            terms_begun: term.saturating_sub(self.vote_state.term_at_start),
-            leader: hint.map(|hint| hint.node_id).or(metrics.current_leader),
+            terms_begun: shown_term(term).saturating_sub(shown_term(self.vote_state.term_at_start)),
+            leader: leader.filter(|id| !is_fork(*id)),
             last_index: metrics.last_log_index,
             committed_index: metrics.local_committed.map(|id| id.index),
             applied_index: metrics.last_applied.map(|id| id.index),
@@ -176,6 +180,7 @@ impl Group {
             MemberState {
                 member: node.member(id),
                 is_voter: voters.contains(&id),
+                leaves_for: node.leaves_for,
                 matched_index,
                 last_contact_ms,
                 is_reachable: last_contact_ms.is_some_and(|ms| ms < lease_ms),

@@ -3,6 +3,7 @@
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::address::NodeAddress;
+use crate::raft::lineage::is_fork;
 
 use super::Group;
 
@@ -42,7 +43,7 @@ impl Group {
         let only = || metrics.membership_config.membership().nodes().count() == 1;
         Status {
             term: hint.map_or(metrics.current_term, |hint| hint.term),
-            leader: leader.filter(|_| works),
+            leader: leader.filter(|id| works && !is_fork(*id)),
             leads,
             failed: !works,
             has_quorum: self.has_quorum(),

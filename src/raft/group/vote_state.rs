@@ -13,6 +13,7 @@ use crate::raft::types::{LogId, Vote};
 
 use super::GroupOptions;
 use super::retention::Retention;
+use super::split::Splitting;
 
 /// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
@@ -42,6 +43,7 @@ pub(super) struct VoteState {
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
     /// What is kept of the log.
     pub retention: Retention,
+    pub splitting: Splitting,
     /// Set while this node changes the membership or hands over.
     changing: Cell<bool>,
     /// Set while leadership is handed over: nothing is proposed.
@@ -74,6 +76,7 @@ impl VoteState {
             leader_heard: Cell::new(None),
             leader_hint: Cell::new(None),
             retention: Retention::default(),
+            splitting: Splitting::default(),
             changing: Cell::new(false),
             handing_over: Cell::new(false),
             is_leaving: Cell::new(false),

@@ -41,6 +41,7 @@ impl Group {
             .follow(members.nodes().map(|(_, node)| node));
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.stand_as_allowed();
+        self.fork_when_committed();
         // Ticks would pile up at a core that is stuck.
         let ticks = self.needs_clock() && !self.is_core_stuck();
         self.raft.runtime_config().tick(ticks);

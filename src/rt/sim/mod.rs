@@ -71,6 +71,10 @@ pub enum Bug {
     VoteSavedInBackground,
     /// A vote is granted whatever the candidate's log.
     VoteForShorterLog,
+    /// The nodes that a split names start their group before the split is committed.
+    ForkBeforeCommit,
+    /// A leader logs batches of nodes that leave in a split after the split entry.
+    LeaverForwards,
     /// A received checkpoint is acknowledged when its installation has begun.
     InstallInBackground,
     /// A leader serves lease reads until it hears of another one.

@@ -7,6 +7,7 @@ use crate::command::{Route, Spec};
 use crate::config::Durability;
 use crate::resp::{Error, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
+use crate::slot::Placement;
 
 use super::{Cause, Key, Place};
 
@@ -59,6 +60,8 @@ pub enum Ending {
     Left,
     /// Its command cannot be carried out, or nobody knows whether it was.
     Failed(Error),
+    /// Another group serves its keys now.
+    Moved(Placement),
 }
 
 /// What a client is told whose wait was ended with an error.
@@ -76,7 +79,7 @@ impl Ending {
             Ending::TimedOut | Ending::Unblocked(false, _) => Some(Reply::NullArray),
             Ending::Unblocked(true, _) => Some(Reply::Error(UNBLOCKED)),
             Ending::Failed(error) => Some(Reply::Error(error.clone())),
-            Ending::Left => None,
+            Ending::Left | Ending::Moved(_) => None,
         }
     }
 }
@@ -163,6 +166,10 @@ impl Waiters {
             id,
             Some(before.map_or(ripe_ms, |before| before.min(ripe_ms))),
         );
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
+        self.all.iter().map(|(id, waiter)| (*id, waiter))
     }
 
     pub fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {

@@ -54,13 +54,19 @@ pub fn cursor_shard(cursor: u64, shards: usize) -> usize {
     Cursor::decode(cursor, shards).shard
 }
 
+/// Whether a key has not expired, and is this group's.
+#[inline]
+fn is_listed(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
+    !entry.is_expired(context.now_ms) && !context.catalog.is_unowned(entry.key())
+}
+
 pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let pattern = glob::Pattern::new(args.get(1), false)?;
     let context = &*context;
     let mut found = Vec::new();
     for entry in context.database().table().iter() {
         let key = entry.key();
-        if !entry.is_expired(context.now_ms) && pattern.matches(key)? {
+        if is_listed(context, entry) && pattern.matches(key)? {
             found.push(Reply::bulk(key));
         }
     }
@@ -127,7 +133,7 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let table = context.database().table();
     let next = table.scan(order, options.count, |entry| {
         let key = entry.key();
-        if entry.is_expired(context.now_ms) || refused.is_some() {
+        if !is_listed(context, entry) || refused.is_some() {
             return;
         }
         match options.select(entry, key) {
@@ -162,7 +168,7 @@ pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Ou
     let mut rng = context.draws();
     let context = &*context;
     let table = context.database().table();
-    let is_there = |entry: &EntryRef<'_>| !entry.is_expired(context.now_ms);
+    let is_there = |entry: &EntryRef<'_>| is_listed(context, *entry);
     let drawn = (0..DRAWS_MAX)
         .find_map(|_| table.pick(rng.number()).filter(is_there))
         .or_else(|| table.iter().find(is_there));

@@ -61,7 +61,10 @@ fn add(
     let library = lua::load_library(code, limits(catalog).version)?;
     let name = library.name.as_bytes();
     let known = catalog.library(name);
-    if known.is_some() && !replace {
+    // Cluster clients send the command to every group, and all groups have one catalog.
+    let is_repeated =
+        catalog.is_partitioned() && known.as_ref().is_some_and(|one| one.code == code);
+    if known.is_some() && !replace && !is_repeated {
         let text = format!("ERR Library '{}' already exists", library.name);
         return Err(Error::new(text));
     }
@@ -119,7 +122,9 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let name = args.get(2);
-    if context.latest_catalog().library(name).is_none() {
+    let catalog = context.latest_catalog();
+    // As in `add`.
+    if catalog.library(name).is_none() && !catalog.is_partitioned() {
         return Err(Error::fixed("ERR Library not found"));
     }
     let mut change = Change::default();

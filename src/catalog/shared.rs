@@ -1,0 +1,166 @@
+//! The part of the catalog that all groups share: settings, users, libraries and loaded scripts.
+//!
+//! Only the first group changes it, and counts each change in the row `revision`. Every other group *mirrors* it: its
+//! leader sends an inventory of its rows, gets the difference, and logs that. Scripts that `EVAL` has cached are each
+//! group's own, but `SCRIPT FLUSH` removes them everywhere: the row `flushed` is the revision of the last one.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::partition::{self, FLUSHED, REVISION};
+use super::{Catalog, Change, Row, Script, Table};
+
+fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
+    match table {
+        Table::Settings | Table::Users | Table::Libraries => true,
+        Table::Scripts => value
+            .and_then(Script::read)
+            .is_some_and(|one| one.is_loaded),
+        Table::Partition => name == FLUSHED,
+        Table::Cluster | Table::Memory | Table::Source => false,
+    }
+}
+
+impl Change {
+    /// Whether it changes what all groups share.
+    pub fn is_shared(&self) -> bool {
+        let mut rows = self.rows.iter();
+        !self.begins && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
+    }
+
+    /// The revision that a [difference](Catalog::difference) leads to.
+    pub fn revision(&self) -> u64 {
+        let row = self.row(REVISION).and_then(|row| row.value.as_deref());
+        row.and_then(partition::parse).unwrap_or(0)
+    }
+
+    fn row(&self, name: &[u8]) -> Option<&Row> {
+        let mut rows = self.rows.iter();
+        rows.find(|row| row.table == Table::Partition && row.name == name)
+    }
+}
+
+impl Catalog {
+    /// The number of changes of the shared part since the first split.
+    pub fn revision(&self) -> u64 {
+        self.number(REVISION)
+    }
+
+    /// Has a change of the shared part in the first group raise the revision.
+    pub(super) fn count_revision(&self, change: &mut Change) {
+        if self.is_partitioned() && self.slots().start == 0 && change.is_shared() {
+            change
+                .rows
+                .push(partition::row(REVISION, self.revision() + 1));
+        }
+    }
+
+    /// What tells the other groups of a `SCRIPT FLUSH`.
+    pub(super) fn flush_mark(&self) -> Option<Row> {
+        self.is_partitioned()
+            .then(|| partition::row(FLUSHED, self.revision() + 1))
+    }
+
+    /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
+    pub fn inventory(&self) -> Change {
+        let row = |(table, name, value)| Row::put(table, name, hash(value));
+        Change {
+            begins: false,
+            rows: self.shared_rows().map(row).collect(),
+        }
+    }
+
+    /// What makes the shared part of the catalog with this `inventory` equal to this one's.
+    pub fn difference(&self, inventory: &Change) -> Change {
+        let rows = inventory.rows.iter();
+        let mut theirs: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
+            .map(|row| ((row.table, &row.name[..]), row.value.as_deref()))
+            .collect();
+        let mut change = Change::default();
+        for (table, name, value) in self.shared_rows() {
+            if theirs.remove(&(table, name)).flatten() != Some(&hash(value)) {
+                change.rows.push(Row::put(table, name, value.to_vec()));
+            }
+        }
+        let removed = theirs.into_keys();
+        change
+            .rows
+            .extend(removed.map(|(table, name)| Row::removed(table, name)));
+        change.rows.push(partition::row(REVISION, self.revision()));
+        change
+    }
+
+    /// What applies a `difference` that was made for revision `base`. `None` if it no longer fits, or is not newer.
+    pub fn mirroring(&self, base: u64, difference: Change) -> Option<Change> {
+        if base != self.revision() || difference.revision() <= base {
+            return None;
+        }
+        let mut change = Change::default();
+        if difference.row(FLUSHED).is_some() {
+            let scripts = self.rows_of(Table::Scripts);
+            let cached =
+                scripts.filter(|(sha, value)| !is_shared(Table::Scripts, sha, Some(value)));
+            change
+                .rows
+                .extend(cached.map(|(sha, _)| Row::removed(Table::Scripts, sha)));
+        }
+        change.rows.extend(difference.rows);
+        Some(change)
+    }
+
+    fn shared_rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
+        let rows = self.all_rows();
+        rows.filter(|(table, name, value)| is_shared(*table, name, Some(value)))
+    }
+}
+
+fn hash(value: &[u8]) -> Vec<u8> {
+    xxh3_64(value).to_le_bytes().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keep(catalog: &mut Catalog, sha: &str, is_loaded: bool) {
+        let change = catalog.with_script(sha.as_bytes(), b"return 1", is_loaded);
+        catalog.make(change.unwrap()).unwrap();
+    }
+
+    fn mirror(first: &Catalog, other: &mut Catalog) {
+        let difference = first.difference(&other.inventory());
+        let change = other.mirroring(other.revision(), difference.clone());
+        other.make(change.unwrap()).unwrap();
+        assert_eq!(other.inventory(), first.inventory());
+        assert_eq!(other.revision(), first.revision());
+        assert!(other.mirroring(other.revision(), difference).is_none());
+    }
+
+    #[test]
+    fn another_group_mirrors_the_first_and_keeps_its_own_rows() {
+        let mut first = Catalog::default();
+        keep(&mut first, "old", true);
+        first.make(first.releasing(100).unwrap()).unwrap();
+        let mut other = first.clone();
+        other.make(other.acquiring(100)).unwrap();
+        keep(&mut first, "cached here", false);
+        keep(&mut other, "cached there", false);
+        assert_eq!((first.revision(), other.revision()), (0, 0));
+
+        keep(&mut first, "new", true);
+        let setting = [("maxmemory-samples".to_string(), "9".to_string())];
+        first.make(Change::of_settings(&setting)).unwrap();
+        assert_eq!(first.difference(&other.inventory()).rows.len(), 3);
+        mirror(&first, &mut other);
+        assert_eq!((other.scripts().0, other.eviction().samples), (3, 9));
+        assert_eq!(other.slots().start, 100);
+
+        first.make(first.without_scripts()).unwrap();
+        keep(&mut first, "newer", true);
+        let stale = first.difference(&other.inventory());
+        assert!(other.mirroring(0, stale).is_none());
+        mirror(&first, &mut other);
+        assert_eq!(other.scripts().0, 1);
+    }
+}

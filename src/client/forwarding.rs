@@ -1,0 +1,22 @@
+//! A connection's state in a partitioned cluster.
+
+use crate::slot::SlotRange;
+
+#[derive(Debug, Default)]
+pub struct Forwarding {
+    /// The slots of this node's group when its last command was routed.
+    pub routed_by: SlotRange,
+    /// Bytes that it has forwarded since it last had no command in flight.
+    pub bytes: usize,
+    /// For `WAIT`: the other groups that it has written to, each with a log index at or after the last write.
+    pub written: Vec<(u16, u64)>,
+}
+
+impl Forwarding {
+    pub fn note_written(&mut self, group: u16, index: u64) {
+        match self.written.iter_mut().find(|(known, _)| *known == group) {
+            Some((_, last)) => *last = index.max(*last),
+            None => self.written.push((group, index)),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Which group of a partitioned cluster runs a command.
+
+use crate::catalog::Change;
+use crate::resp::{Args, Error};
+use crate::slot::{Placement, slot_of};
+
+use super::families::scripting::KEEP;
+use super::partition::is_of_partition;
+use super::replicaof::is_following;
+use super::spec::{Combine, Group, Reach, Route, Spec};
+use super::transaction::{CATALOG, EXEC, each_watched, queued_command};
+
+pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
+
+/// The placement of a command that the shards run. It follows from the command alone.
+#[inline]
+pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
+    match args.at(1) {
+        Some(key) if spec.is_single_key() => Placement::Slot(slot_of(key)),
+        _ => placement_of_many(spec, args),
+    }
+}
+
+fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
+    match spec.route {
+        _ if is_following(spec) => Placement::Unsupported("REPLICAOF"),
+        Route::WriteAll(Combine::Catalog) if is_shared(spec, args) => Placement::Shared,
+        Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
+        Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
+        _ if spec.id == EXEC => placement_of_transaction(args),
+        Route::Read | Route::Write => {
+            let mut all = Placement::Anywhere;
+            let reach = spec.each_key(args, |at| {
+                if all != Placement::CrossSlot {
+                    all = all.and(Placement::Slot(slot_of(args.get(at))));
+                }
+            });
+            // A script is held to its slot while it runs.
+            match reach == Reach::All && spec.group != Group::Scripting {
+                true => Placement::CrossSlot,
+                false => all,
+            }
+        }
+    }
+}
+
+fn placement_of_transaction(args: Args<'_>) -> Placement {
+    let (mut all, mut spans) = (Placement::Anywhere, Vec::new());
+    each_watched(args.get(1), |_, key, _| {
+        all = all.and(Placement::Slot(slot_of(key)));
+    });
+    for queued in args.iter_from(2) {
+        if let Some((spec, _, args)) = queued_command(queued, &mut spans) {
+            all = all.and(placement(spec, args));
+        }
+    }
+    all
+}
+
+/// Whether a command that changes the catalog changes what all groups share.
+fn is_shared(spec: &Spec, args: Args<'_>) -> bool {
+    match spec.id {
+        CATALOG => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
+        _ => spec.id != KEEP && !is_of_partition(spec),
+    }
+}
+
+/// The reply to a command that no group runs.
+pub fn placement_error(placement: Placement) -> Error {
+    match placement {
+        Placement::Unsupported(name) => Error::new(format!(
+            "ERR {name} is not allowed in a partitioned cluster"
+        )),
+        _ => CROSS_SLOT,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::resolve;
+    use crate::resp::OwnedArgs;
+
+    #[test]
+    fn commands_are_placed_by_their_keys() {
+        let a = Placement::Slot(slot_of(b"a"));
+        for (line, expected) in [
+            ("GET a", a),
+            ("MSET {a}1 b {a}2 c", a),
+            ("MGET a b", Placement::CrossSlot),
+            ("COPY a b", Placement::CrossSlot),
+            ("OBJECT ENCODING a", a),
+            ("XREAD STREAMS a {a}2 0 0", a),
+            ("SORT a BY {a}*", a),
+            ("SORT a BY w*", Placement::CrossSlot),
+            ("EVAL x 2 a {a}2 b", a),
+            ("EVAL x 2 a b", Placement::CrossSlot),
+            ("EVAL x 0", Placement::Anywhere),
+            ("FLUSHALL", Placement::Anywhere),
+            ("SCAN 0", Placement::Anywhere),
+            ("SCRIPT EXISTS x", Placement::Anywhere),
+            ("SCRIPT LOAD x", Placement::Shared),
+            ("FUNCTION FLUSH", Placement::Shared),
+            ("SWAPDB 0 1", Placement::Unsupported("SWAPDB")),
+            ("SLAVEOF h 1", Placement::Unsupported("REPLICAOF")),
+        ] {
+            let words = OwnedArgs::new(line.split(' '));
+            let spec = resolve(words.args()).unwrap();
+            assert_eq!(placement(spec, words.args()), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Limits of a partitioned cluster.
+
+use super::BATCH_PATIENCE_MS;
+
+/// How often a node refreshes its map of the groups.
+pub const GOSSIP_MS: u64 = 1000;
+
+/// How long it waits for one node's answer before it asks another.
+pub const GOSSIP_TIMEOUT_MS: u64 = 500;
+
+/// A group that nobody has heard from for this long counts as down. A follower hears it second-hand, so its map is
+/// up to two intervals old.
+pub const GROUP_SILENT_MS: u64 = 4 * GOSSIP_MS;
+
+/// Calls with forwarded commands that one node has in flight to one group. Below that, a command does not wait for
+/// another connection's; beyond it, load makes calls larger and not more.
+pub const FORWARD_CALLS_MAX: usize = 8;
+
+/// Bytes that a connection may have forwarded before it waits for the replies. The bound is per connection, so a group
+/// that is down holds up only those that use it.
+pub const FORWARD_CLIENT_BYTES: usize = 1024 * 1024;
+
+/// The first and the longest pause before a group without a known leader is tried again. A new group elects one
+/// within a few fsyncs.
+pub const FORWARD_BACKOFF_MS_MIN: u64 = 2;
+pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
+
+/// How long a call with forwarded commands may stay unanswered, besides a millisecond for each so many bytes. The
+/// other group gives up first, unless it runs a long script.
+pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_PATIENCE_MS;
+pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
+
+/// How long such a call may stay unanswered once its group has another leader, or none. A leader that hands over
+/// answers within that time.
+pub const FORWARD_DEPOSED_MS: u64 = 1000;
+
+/// How long a change of the shared catalog waits for other groups to apply it. A group that is later gets it by itself.
+pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
+
+/// Keys that one step of a walk over the keyspace visits, at most: about a millisecond.
+pub const WALK_KEYS_MAX: u64 = 2000;
+
+/// How long `RAFT SPLIT` waits for one of its conditions, and for the new group's first leader.
+pub const SPLIT_WAIT_MS: u64 = 5000;
+
+/// For how long a command over several slots makes `RAFT SPLIT` require `FORCE`.
+pub const CROSS_SLOT_RECENT_MS: u64 = 10 * 60 * 1000;
+
+/// Names of such commands that `INFO` shows.
+pub const CROSS_SLOT_NAMES_MAX: usize = 16;
+
+/// The share of `maxmemory` from which the log advises a split: new nodes have to hold all data once.
+pub const SPLIT_ADVICE_PERCENT: u64 = 70;

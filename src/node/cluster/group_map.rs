@@ -1,0 +1,319 @@
+//! What a node knows of all groups of a partitioned cluster.
+//!
+//! The map is for routing only: an outdated one costs a detour, never a wrong reply. Of two reports about a group the
+//! younger one counts. A group's slots reach up to the next group's first one.
+//!
+//! | encoding | |
+//! |---|---|
+//! | map | layout u8 (1), then groups |
+//! | group | first slot u16, end u16; term, leader id or 0, keys, bytes, revision, age in ms or 2^64-1: u64 each; members u16 |
+//! | member | id u64, 1 voter + 2 witness + 4 reachable u8, matched index u64, then address and zone, each after its length u16 |
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+
+use crate::clock;
+use crate::limits::GROUP_SILENT_MS;
+use crate::raft::{Member, Split};
+use crate::slot::SlotRange;
+
+use super::topology::GroupView;
+use super::view::{MemberView, address_of};
+
+const LAYOUT: u8 = 1;
+
+/// The groups by their ids. Empty in a cluster of one group.
+#[derive(Default)]
+pub struct GroupMap {
+    /// Each report with the time of its arrival, on the steady clock.
+    groups: BTreeMap<u16, (GroupView, u64)>,
+}
+
+impl GroupMap {
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Adds both sides of a split, if they are new.
+    pub fn note_split(&mut self, split: &Split) {
+        for (id, members) in [
+            (split.parent, &split.staying),
+            (split.group, &split.leaving),
+        ] {
+            let known = self.groups.entry(id);
+            known.or_insert_with(|| (unheard(id, members), 0));
+        }
+    }
+
+    /// Takes a report, unless a younger one is known. One without a leader only introduces a group.
+    pub fn merge(&mut self, report: GroupView) {
+        let id = report.slots.start;
+        let is_younger = |known: GroupView| {
+            let age_ms = report.age_ms.filter(|_| report.leader_id.is_some());
+            age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
+        };
+        if self.report(id).is_none_or(is_younger) {
+            self.groups.insert(id, (report, clock::steady_ms()));
+        }
+    }
+
+    /// Node `leader` has turned out not to lead group `id`, or cannot be reached.
+    pub fn depose(&mut self, id: u16, leader: u64) {
+        if let Some((group, _)) = self.groups.get_mut(&id) {
+            group.leader_id.take_if(|known| *known == leader);
+        }
+    }
+
+    /// The slots of the group that `slot` is routed to.
+    pub fn route(&self, slot: u16) -> SlotRange {
+        let start = self.groups.range(..=slot).next_back();
+        let end = self.groups.range(slot + 1..).next();
+        SlotRange {
+            start: start.map_or(0, |(id, _)| *id),
+            end: end.map_or(SlotRange::ALL.end, |(id, _)| *id),
+        }
+    }
+
+    /// The leader of a group, if it was heard of lately.
+    pub fn leader(&self, id: u16) -> Option<&MemberView> {
+        let (group, since_ms) = self.groups.get(&id)?;
+        let age_ms = group.age_ms? + clock::steady_ms().saturating_sub(*since_ms);
+        group.leader().filter(|_| age_ms < GROUP_SILENT_MS)
+    }
+
+    /// Whether a group has ever been heard of with a leader. Its fork entry is committed then.
+    pub fn has_led(&self, id: u16) -> bool {
+        let known = self.groups.get(&id);
+        known.is_some_and(|(group, _)| group.age_ms.is_some())
+    }
+
+    /// Whether some slots belong to a group that is not in the map.
+    pub fn has_gap(&self) -> bool {
+        let served = self.groups.iter().map(|(id, (group, _))| {
+            usize::from(group.slots.end.min(self.route(*id).end).saturating_sub(*id))
+        });
+        served.sum::<usize>() < SlotRange::ALL.count()
+    }
+
+    /// Every member with its group.
+    pub fn members(&self) -> impl Iterator<Item = (u16, &MemberView)> {
+        let groups = self.groups.iter();
+        groups.flat_map(|(id, (group, _))| group.members.iter().map(|member| (*id, member)))
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = u16> {
+        self.groups.keys().copied()
+    }
+
+    /// What is known of a group now.
+    pub fn report(&self, id: u16) -> Option<GroupView> {
+        let (group, since_ms) = self.groups.get(&id)?;
+        let mut group = group.clone();
+        let held_ms = clock::steady_ms().saturating_sub(*since_ms);
+        group.age_ms = group.age_ms.map(|age_ms| age_ms + held_ms);
+        group.slots.end = group.slots.end.min(self.route(id).end);
+        if group.age_ms.is_some_and(|age_ms| age_ms >= GROUP_SILENT_MS) {
+            group.leader_id = None;
+        }
+        Some(group)
+    }
+
+    pub fn reports(&self) -> Vec<GroupView> {
+        self.ids().filter_map(|id| self.report(id)).collect()
+    }
+
+    /// The map without what changes from moment to moment: what a node keeps across restarts.
+    pub fn seeds(&self) -> Vec<u8> {
+        let seed = |(id, (group, _)): (&u16, &(GroupView, u64))| GroupView {
+            members: group.members.iter().map(at_rest).collect(),
+            ..unheard(*id, &[])
+        };
+        encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
+    }
+
+    /// Merges encoded reports. Returns false if they cannot be read.
+    pub fn merge_encoded(&mut self, bytes: &[u8]) -> bool {
+        let reports = decode(bytes);
+        let is_read = reports.is_some();
+        reports
+            .into_iter()
+            .flatten()
+            .for_each(|one| self.merge(one));
+        is_read
+    }
+}
+
+/// A group of which only the members are known.
+fn unheard(id: u16, members: &[Member]) -> GroupView {
+    let member = |member: &Member| MemberView {
+        id: member.id,
+        address: address_of(member),
+        zone: member.zone.clone(),
+        voter: true,
+        is_witness: member.is_witness,
+        reachable: true,
+        last_contact_ms: None,
+        matched_index: None,
+    };
+    GroupView {
+        slots: SlotRange {
+            start: id,
+            ..SlotRange::ALL
+        },
+        members: members.iter().map(member).collect(),
+        ..GroupView::default()
+    }
+}
+
+fn at_rest(member: &MemberView) -> MemberView {
+    MemberView {
+        reachable: true,
+        matched_index: None,
+        ..member.clone()
+    }
+}
+
+pub fn encode(groups: &[GroupView]) -> Vec<u8> {
+    let mut out = vec![LAYOUT];
+    for group in groups {
+        out.put_u16_le(group.slots.start);
+        out.put_u16_le(group.slots.end);
+        let (leader, age_ms) = (
+            group.leader_id.unwrap_or(0),
+            group.age_ms.unwrap_or(u64::MAX),
+        );
+        for number in [
+            group.term,
+            leader,
+            group.keys,
+            group.bytes,
+            group.revision,
+            age_ms,
+        ] {
+            out.put_u64_le(number);
+        }
+        out.put_u16_le(group.members.len() as u16);
+        for member in &group.members {
+            out.put_u64_le(member.id);
+            let [voter, witness, reachable] =
+                [member.voter, member.is_witness, member.reachable].map(u8::from);
+            out.put_u8(voter | witness << 1 | reachable << 2);
+            out.put_u64_le(member.matched_index.unwrap_or(0));
+            for text in [&member.address.to_string(), &member.zone] {
+                out.put_u16_le(text.len() as u16);
+                out.put_slice(text.as_bytes());
+            }
+        }
+    }
+    out
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
+    let (mut rest, mut groups) = (bytes.strip_prefix(&[LAYOUT])?, Vec::new());
+    while !rest.is_empty() {
+        let slots = SlotRange {
+            start: rest
+                .try_get_u16_le()
+                .ok()
+                .filter(|id| SlotRange::ALL.contains(*id))?,
+            end: rest.try_get_u16_le().ok()?,
+        };
+        let mut number = || rest.try_get_u64_le().ok();
+        let mut group = GroupView {
+            slots,
+            term: number()?,
+            leader_id: Some(number()?).filter(|id| *id != 0),
+            keys: number()?,
+            bytes: number()?,
+            revision: number()?,
+            age_ms: Some(number()?).filter(|age_ms| *age_ms < u64::MAX / 2),
+            members: Vec::new(),
+        };
+        for _ in 0..rest.try_get_u16_le().ok()? {
+            group.members.push(decode_member(&mut rest)?);
+        }
+        groups.push(group);
+    }
+    Some(groups)
+}
+
+fn decode_member(rest: &mut &[u8]) -> Option<MemberView> {
+    let (id, flags) = (rest.try_get_u64_le().ok()?, rest.try_get_u8().ok()?);
+    let matched_index = Some(rest.try_get_u64_le().ok()?).filter(|index| *index > 0);
+    let mut text = || {
+        let length = rest.try_get_u16_le().ok()?.into();
+        str::from_utf8(rest.split_off(..length)?).ok()
+    };
+    Some(MemberView {
+        id,
+        address: text()?.parse().ok()?,
+        zone: text()?.to_string(),
+        voter: flags & 1 != 0,
+        is_witness: flags & 2 != 0,
+        reachable: flags & 4 != 0,
+        last_contact_ms: None,
+        matched_index,
+    })
+}
+
+#[cfg(test)]
+pub(in crate::node) mod tests {
+    use super::*;
+
+    /// A report of the group that serves `slots`, whose only member `leader` leads it.
+    pub fn led(slots: std::ops::Range<u16>, leader: u64, age_ms: u64) -> GroupView {
+        let mut group = unheard(
+            slots.start,
+            &[Member::new(leader, format!("10.0.1.{leader}:7000"))],
+        );
+        (group.slots.end, group.leader_id, group.age_ms) = (slots.end, Some(leader), Some(age_ms));
+        group
+    }
+
+    #[test]
+    fn the_younger_report_counts_and_a_silent_group_has_no_leader() {
+        let mut map = GroupMap::default();
+        let leader = |map: &GroupMap| map.leader(0).map(|leader| leader.id);
+        map.merge(led(0..100, 1, GROUP_SILENT_MS));
+        assert!(map.has_led(0) && leader(&map).is_none());
+        map.merge(led(0..100, 2, 100));
+        map.merge(led(0..100, 3, 2000));
+        assert_eq!(leader(&map), Some(2));
+        map.depose(0, 3);
+        assert_eq!(leader(&map), Some(2));
+        map.depose(0, 2);
+        assert_eq!(leader(&map), None);
+    }
+
+    #[test]
+    fn a_slot_goes_to_the_nearest_known_group() {
+        let mut map = GroupMap::default();
+        map.merge(led(0..100, 1, 0));
+        map.merge(led(9000..16384, 2, 0));
+        assert!(map.has_gap());
+        assert_eq!(map.route(5000).to_string(), "0-8999");
+        map.merge(led(100..16384, 3, 0));
+        assert!(!map.has_gap());
+        let routes = [99, 100, 16383].map(|slot| map.route(slot).to_string());
+        assert_eq!(routes, ["0-99", "100-8999", "9000-16383"]);
+    }
+
+    #[test]
+    fn reports_survive_their_encoding_and_truncated_ones_are_refused() {
+        let groups = [
+            led(0..100, 1, 7),
+            unheard(100, &[Member::new(2, "[::1]:1@9")]),
+        ];
+        let bytes = encode(&groups);
+        assert_eq!(decode(&bytes).unwrap(), groups);
+        let first = encode(&groups[..1]).len();
+        for end in (2..bytes.len()).filter(|end| *end != first) {
+            assert_eq!(decode(&bytes[..end]), None, "{end}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The groups of a cluster as one node sees them, and the replies that list them.
+
+use crate::metrics::Fields;
+use crate::resp::Reply;
+use crate::slot::SlotRange;
+
+use super::reply::{named, text};
+use super::view::{ClusterView, MemberView};
+
+/// One group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupView {
+    pub slots: SlotRange,
+    pub term: u64,
+    /// `None` while it has no quorum, or is silent.
+    pub leader_id: Option<u64>,
+    pub members: Vec<MemberView>,
+    /// Of its keyspace, in all databases.
+    pub keys: u64,
+    pub bytes: u64,
+    /// Of its copy of the shared catalog.
+    pub revision: u64,
+    /// How long ago it was last known to have a leader; `None`: never.
+    pub age_ms: Option<u64>,
+}
+
+/// What a node knows of the partitioning, beside its [`ClusterView`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// This node's group. Its members and its leader are the view's to say.
+    pub own: GroupView,
+    pub others: Vec<GroupView>,
+    /// Members of this node's group that a split has moved to another.
+    pub departed: Vec<u64>,
+    /// The bootstrap has yet to divide the cluster.
+    pub is_forming: bool,
+    /// A split has left keys of another group here.
+    pub has_unowned_keys: bool,
+}
+
+impl GroupView {
+    pub fn leader(&self) -> Option<&MemberView> {
+        let mut members = self.members.iter();
+        members.find(|member| Some(member.id) == self.leader_id)
+    }
+
+    pub fn members_with_data(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().filter(|member| !member.is_witness)
+    }
+
+    fn state(&self) -> &'static str {
+        if self.leader_id.is_some() {
+            "ok"
+        } else {
+            "fail"
+        }
+    }
+}
+
+impl Topology {
+    /// All groups, in the order of their slots.
+    pub fn groups(&self, view: &ClusterView) -> Vec<GroupView> {
+        let members = view.members.iter();
+        let members = members.filter(|member| !self.departed.contains(&member.id));
+        let own = GroupView {
+            term: view.term,
+            leader_id: view
+                .leader()
+                .map(|leader| leader.id)
+                .filter(|_| view.has_quorum),
+            members: members.cloned().collect(),
+            ..self.own.clone()
+        };
+        let mut groups = self.others.clone();
+        groups.push(own);
+        groups.sort_by_key(|group| group.slots.start);
+        groups
+    }
+
+    /// `RAFT GROUPS`
+    pub fn reply(&self, view: &ClusterView) -> Reply<'static> {
+        let group = |group: GroupView| {
+            let slots = [group.slots.start, group.slots.last()];
+            let members = group.members.iter().map(|member| member.address.client());
+            named([
+                ("id", Reply::Int(group.slots.start.into())),
+                (
+                    "slots",
+                    Reply::Array(slots.map(|slot| Reply::Int(slot.into())).into()),
+                ),
+                ("state", text(group.state())),
+                (
+                    "leader",
+                    group
+                        .leader()
+                        .map_or(Reply::Null, |one| text(one.address.client())),
+                ),
+                ("members", Reply::bulks(members)),
+                ("keys", Reply::Int(group.keys as i64)),
+                ("bytes", Reply::Int(group.bytes as i64)),
+            ])
+        };
+        Reply::Array(self.groups(view).into_iter().map(group).collect())
+    }
+
+    /// Its fields of `INFO cluster`.
+    pub fn fields(&self, view: &ClusterView) -> Fields {
+        let groups = self.groups(view);
+        let flag = |is_so: bool| u8::from(is_so).to_string();
+        let first = self.others.iter().find(|group| group.slots.start == 0);
+        let age_ms = first.map_or(Some(0), |first| first.age_ms);
+        let mut fields: Fields = [
+            ("groups", groups.len().to_string()),
+            ("group", self.own.slots.start.to_string()),
+            ("group_slots", self.own.slots.to_string()),
+            ("forming", flag(self.is_forming)),
+            ("unowned_keys", flag(self.has_unowned_keys)),
+            ("catalog_revision", self.own.revision.to_string()),
+            (
+                "catalog_age_ms",
+                age_ms.map_or("-1".into(), |ms| ms.to_string()),
+            ),
+        ]
+        .map(|(name, value)| (format!("cluster_{name}"), value))
+        .into();
+        for (at, group) in groups.iter().enumerate() {
+            let leader = group.leader().map(|leader| leader.address.client());
+            let line = format!(
+                "id={},slots={},state={},leader={},members={},keys={},bytes={}",
+                group.slots.start,
+                group.slots,
+                group.state(),
+                leader.unwrap_or_default(),
+                group.members.len(),
+                group.keys,
+                group.bytes,
+            );
+            fields.push((format!("cluster_group{at}"), line));
+        }
+        fields
+    }
+}

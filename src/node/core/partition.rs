@@ -1,0 +1,86 @@
+//! One core's state for partitioning.
+
+use std::collections::HashSet;
+
+use crate::catalog::Catalog;
+use crate::command::Sha;
+use crate::node::groups::Routes;
+use crate::node::groups::usage::{CrossSlotUses, Usage};
+use crate::shard::Forward;
+use crate::slot::SlotRange;
+
+/// New scripts that a core remembers until its catalog has them.
+const NEW_SCRIPTS_MAX: usize = 16;
+
+#[derive(Default)]
+pub struct Partition {
+    /// The slots that this node's group serves; `None` in a cluster of one group.
+    pub slots: Option<SlotRange>,
+    /// They have changed, and clients may be waiting for keys outside them.
+    pub has_moved: bool,
+    pub routes: Routes,
+    /// Commands for other groups, which go to the Raft core at the end of the turn.
+    pub forwards: Vec<Forward>,
+    pub usage: Usage,
+    cross_slot: CrossSlotUses,
+    /// Scripts of this core's clients that are on their way into the catalog.
+    new_scripts: Vec<(Sha, Vec<u8>)>,
+    /// The scripts that this core has sent to each group since the catalog last changed.
+    sent_scripts: HashSet<(u16, Sha)>,
+    revision: u64,
+}
+
+impl Partition {
+    pub fn new(usage: Usage) -> Partition {
+        Partition {
+            usage,
+            ..Partition::default()
+        }
+    }
+
+    /// The catalog is this from now on. Returns whether the group's slots have changed.
+    pub fn follow(&mut self, catalog: &Catalog) -> bool {
+        let slots = catalog.is_partitioned().then(|| catalog.slots());
+        let before = std::mem::replace(&mut self.slots, slots);
+        // It may have been `SCRIPT FLUSH`.
+        let is_revised = std::mem::replace(&mut self.revision, catalog.revision()) != self.revision;
+        self.new_scripts
+            .retain(|(sha, _)| !is_revised && catalog.script(sha.as_bytes()).is_none());
+        self.sent_scripts.clear();
+        let has_moved = before.unwrap_or_default() != catalog.slots();
+        self.has_moved |= has_moved;
+        has_moved
+    }
+
+    /// Counts a command that a partitioned cluster would refuse.
+    #[inline]
+    pub fn note_cross_slot(&mut self, name: &'static str) {
+        self.cross_slot.note(name, &self.usage);
+    }
+
+    pub fn report_cross_slot(&mut self) {
+        self.cross_slot.report(&self.usage);
+    }
+
+    /// Remembers a script that the catalog does not have yet. Returns whether it is new here.
+    pub fn note_script(&mut self, sha: Sha, body: &[u8]) -> bool {
+        let is_new = self.new_scripts.iter().all(|(known, _)| *known != sha);
+        if is_new {
+            self.new_scripts.truncate(NEW_SCRIPTS_MAX - 1);
+            self.new_scripts.insert(0, (sha, body.to_vec()));
+        }
+        is_new
+    }
+
+    /// The body of a script that `EVAL` has brought to this node, unless it was sent to the group of `slot` before.
+    pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
+        let body = match catalog.script(sha.as_bytes()) {
+            Some(script) => Some(script.body).filter(|_| !script.is_loaded)?,
+            None => &self.new_scripts.iter().find(|(known, _)| *known == sha)?.1,
+        };
+        let group = self.routes.of(slot).map_or(0, |(group, _)| group);
+        self.sent_scripts
+            .insert((group, sha))
+            .then(|| body.to_vec())
+    }
+}

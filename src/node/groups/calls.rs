@@ -1,0 +1,164 @@
+//! Makes the calls that carry this node's clients' commands to other groups.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::future::join_all;
+
+use crate::clock;
+use crate::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::rpc;
+use crate::node::order::proxy::replies_in;
+use crate::raft::CallError;
+use crate::rt::{self, net};
+use crate::shard::Forward;
+
+use super::forwarder::{Call, Forwarded, Outcome};
+use super::serve::{RAN, REFUSED};
+use super::{ACKS, Groups, RUN};
+
+impl Groups {
+    /// Takes commands for other groups. [`Groups::send`] sends them.
+    pub fn forward(&self, commands: Vec<Forward>) {
+        let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.map.borrow());
+        let now_ms = clock::steady_ms();
+        for command in commands {
+            forwarder.push(command, &map, now_ms);
+        }
+    }
+
+    /// Whether the main task has something to send or to deliver.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.forwarder.borrow().has_work()
+    }
+
+    #[inline]
+    pub fn take_replies(&self) -> Vec<Forwarded> {
+        self.forwarder.borrow_mut().take_replies()
+    }
+
+    /// Makes the calls that are possible. Once a turn.
+    #[inline]
+    pub fn send(self: &Rc<Self>) {
+        self.relay_to_new_groups();
+        if self.has_work() {
+            self.send_calls();
+        }
+    }
+
+    fn send_calls(self: &Rc<Self>) {
+        let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
+            &self.cluster.map.borrow(),
+            |id| self.leader_of(id),
+            clock::steady_ms(),
+        );
+        for call in calls {
+            self.make_call(call);
+        }
+        for (id, backoff_ms) in leaderless {
+            let groups = self.clone();
+            rt::spawn(async move {
+                rt::sleep(Duration::from_millis(backoff_ms)).await;
+                if id != groups.group().id() {
+                    groups.poll(id, true).await;
+                }
+                groups.forwarder.borrow_mut().sought(id);
+                groups.rpc().sequencer.parker.notify();
+            });
+        }
+    }
+
+    pub(super) fn expire_calls(&self) {
+        let leader_of = |id| self.leader_of(id).map(|(leader, _)| leader);
+        let map = self.cluster.map.borrow();
+        let mut forwarder = self.forwarder.borrow_mut();
+        forwarder.expire(&map, leader_of, clock::steady_ms());
+    }
+
+    fn make_call(self: &Rc<Self>, call: Call) {
+        let Call {
+            id,
+            group,
+            leader,
+            is_shared,
+            request: commands,
+        } = call;
+        let mut request = self.request(RUN);
+        request.put_u16_le(group);
+        request.put_u8(is_shared.into());
+        request.put_slice(&commands.to_bytes());
+        let (groups, answer) = (self.clone(), self.ask(&leader.1, request));
+        rt::spawn(async move {
+            let (outcome, reports, revision) = match answer.await {
+                Ok(answer) => read_answer(answer).unwrap_or((Outcome::Unknown, Bytes::new(), 0)),
+                Err(CallError::Unanswered(_)) => (Outcome::Unknown, Bytes::new(), 0),
+                Err(_) => (Outcome::Refused, Bytes::new(), 0),
+            };
+            if !matches!(outcome, Outcome::Done(..)) {
+                groups.cluster.map.borrow_mut().depose(group, leader.0);
+            }
+            if !reports.is_empty() {
+                groups.hear(&reports);
+            }
+            // The client's next command may need the change here, as `AUTH` does.
+            let has_arrived = || groups.catalog.borrow().revision() >= revision;
+            if is_shared && groups.group().has_quorum() {
+                groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+            }
+            let map = groups.cluster.map.borrow();
+            groups.forwarder.borrow_mut().ended(id, outcome, &map);
+            groups.rpc().sequencer.parker.notify();
+        });
+    }
+
+    /// `WAIT` and `WAITAOF` for writes in other groups, each given by its group and index. Returns the smallest number
+    /// of replicas, once every group has enough or after about `timeout`.
+    pub async fn acks(
+        self: &Rc<Self>,
+        awaited: Awaited,
+        written: &[(u16, u64)],
+        timeout: Duration,
+    ) -> usize {
+        let ask = async |(group, index): &(u16, u64)| -> Option<usize> {
+            let (_, leader) = self.leader_of(*group)?;
+            let mut request = self.request(ACKS);
+            request.put_u16_le(*group);
+            request.put_u64_le(*index);
+            request.put_slice(&[awaited.replicas, awaited.on_disk.into()]);
+            request.put_u16_le(timeout.as_millis() as u16);
+            let late = timeout + Duration::from_millis(GOSSIP_TIMEOUT_MS);
+            let answer = net::within(late, self.ask(&leader, request)).await?.ok()?;
+            Some((*rpc::done(&answer)?.first()?).into())
+        };
+        let counts = join_all(written.iter().map(ask)).await;
+        if counts.contains(&None) {
+            // The caller asks again at once.
+            rt::sleep(timeout).await;
+        }
+        counts
+            .into_iter()
+            .map(|count| count.unwrap_or(0))
+            .min()
+            .unwrap_or(usize::MAX)
+    }
+}
+
+/// The outcome in an answer, the reports that came with it, and the revision of the shared catalog.
+fn read_answer(mut answer: Bytes) -> Option<(Outcome, Bytes, u64)> {
+    if rpc::text_of(&answer).is_some() {
+        return Some((Outcome::Refused, Bytes::new(), 0));
+    }
+    let kind = answer.try_get_u8().ok()?;
+    let revision = answer.try_get_u64_le().ok()?;
+    let length = answer.try_get_u32_le().ok()? as usize;
+    let reports = (length <= answer.len()).then(|| answer.split_to(length))?;
+    let outcome = match kind {
+        RAN => replies_in(answer).map(|(index, replies)| Outcome::Done(index, replies))?,
+        REFUSED => Outcome::Refused,
+        _ => Outcome::Unknown,
+    };
+    Some((outcome, reports, revision))
+}

@@ -1,0 +1,362 @@
+//! The order of the commands that this node forwards to other groups. It does no I/O; `calls.rs` does.
+//!
+//! Each group has a queue. A call takes what waits in it, except the commands of connections that have another call in
+//! flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
+//! split moves the slot, and a slow call holds up no other connection.
+
+use std::collections::{BTreeMap, HashSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::address::NodeAddress;
+use crate::config::Durability;
+use crate::error::Unavailable;
+use crate::limits::{
+    BATCH_PATIENCE_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
+    FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_DEPOSED_MS, FORWARD_TIMEOUT_MS,
+};
+use crate::node::cluster::group_map::GroupMap;
+use crate::node::order::proxy::Request;
+use crate::shard::{Caller, Forward};
+use crate::slot::{Placement, SlotRange};
+
+/// The reply to a forwarded command.
+#[derive(Debug)]
+pub struct Forwarded {
+    pub caller: Caller,
+    pub reply: Bytes,
+    /// For a write: its group, and an index of that group's log at or after it.
+    pub written: Option<(u16, u64)>,
+}
+
+/// A call to be made.
+pub struct Call {
+    pub id: u64,
+    pub group: u16,
+    pub leader: (u64, NodeAddress),
+    pub is_shared: bool,
+    pub request: Request,
+}
+
+/// How a call has ended.
+pub enum Outcome {
+    /// With a log index and the replies. An empty reply: another group serves the command's slot.
+    Done(u64, Vec<Bytes>),
+    /// Nothing has run.
+    Refused,
+    Unknown,
+}
+
+#[derive(Default)]
+pub struct Forwarder {
+    queues: BTreeMap<u16, Queue>,
+    /// The number of groups when the commands were last assigned to queues.
+    groups: usize,
+    flights: Vec<Flight>,
+    next_number: u64,
+    /// A call may have become possible.
+    is_fresh: bool,
+    replies: Vec<Forwarded>,
+}
+
+#[derive(Default)]
+struct Queue {
+    items: VecDeque<Item>,
+    /// The pause before the next attempt; 0 while the group answers.
+    backoff_ms: u64,
+    /// A task is looking for its leader, and nothing is sent meanwhile.
+    is_seeking: bool,
+    /// The last call has failed.
+    must_seek: bool,
+}
+
+struct Item {
+    number: u64,
+    since_ms: u64,
+    forward: Forward,
+}
+
+struct Flight {
+    id: u64,
+    slots: SlotRange,
+    leader: u64,
+    items: Vec<Item>,
+    connections: HashSet<Connection>,
+    timeout_ms: u64,
+    deposed_ms: Option<u64>,
+}
+
+/// A client: its core, and its id there.
+type Connection = (usize, u64);
+
+impl Item {
+    fn slot(&self) -> u16 {
+        self.forward.placement.slot().unwrap_or(0)
+    }
+
+    fn connection(&self) -> Connection {
+        (self.forward.caller.origin(), self.forward.caller.client)
+    }
+
+    /// Items of one call agree in this.
+    fn kind(&self) -> (bool, bool) {
+        let is_shared = self.forward.placement == Placement::Shared;
+        (is_shared, self.forward.level == Durability::All)
+    }
+
+    fn error(self, text: &dyn std::fmt::Display) -> Forwarded {
+        Forwarded {
+            caller: self.forward.caller,
+            reply: format!("-{text}\r\n").into(),
+            written: None,
+        }
+    }
+}
+
+impl Forwarder {
+    pub fn push(&mut self, forward: Forward, map: &GroupMap, now_ms: u64) {
+        self.regroup(map);
+        self.next_number += 1;
+        let item = Item {
+            number: self.next_number,
+            since_ms: now_ms,
+            forward,
+        };
+        let queue = self.queues.entry(map.route(item.slot()).start).or_default();
+        queue.items.push_back(item);
+        self.is_fresh = true;
+    }
+
+    /// The map may have changed.
+    pub fn wake(&mut self) {
+        self.is_fresh |= self.queues.values().any(|queue| !queue.items.is_empty());
+    }
+
+    pub fn has_work(&self) -> bool {
+        self.is_fresh || !self.replies.is_empty()
+    }
+
+    pub fn take_replies(&mut self) -> Vec<Forwarded> {
+        std::mem::take(&mut self.replies)
+    }
+
+    /// The calls that can be made now, and the groups whose leaders are to be sought first: see [`Forwarder::sought`].
+    pub fn take_calls(
+        &mut self,
+        map: &GroupMap,
+        leader_of: impl Fn(u16) -> Option<(u64, NodeAddress)>,
+        now_ms: u64,
+    ) -> (Vec<Call>, Vec<(u16, u64)>) {
+        let (mut calls, mut leaderless) = (Vec::new(), Vec::new());
+        if !std::mem::take(&mut self.is_fresh) {
+            return (calls, leaderless);
+        }
+        self.regroup(map);
+        let mut queues = std::mem::take(&mut self.queues);
+        for (id, queue) in &mut queues {
+            if queue.items.is_empty() || queue.is_seeking {
+                continue;
+            }
+            let Some(leader) = leader_of(*id).filter(|_| !queue.must_seek) else {
+                (queue.is_seeking, queue.must_seek) = (true, false);
+                let longer_ms = queue.backoff_ms * 3 / 2;
+                queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
+                leaderless.push((*id, queue.backoff_ms));
+                continue;
+            };
+            while let Some(call) = self.take_call(queue, map.route(*id), &leader, now_ms) {
+                calls.push(call);
+            }
+        }
+        self.queues = queues;
+        (calls, leaderless)
+    }
+
+    /// An attempt to find the leader of a group has ended.
+    pub fn sought(&mut self, group: u16) {
+        self.queues.entry(group).or_default().is_seeking = false;
+        self.is_fresh = true;
+    }
+
+    fn take_call(
+        &mut self,
+        queue: &mut Queue,
+        slots: SlotRange,
+        leader: &(u64, NodeAddress),
+        now_ms: u64,
+    ) -> Option<Call> {
+        let busy: Vec<&Flight> = self
+            .flights
+            .iter()
+            .filter(|one| one.slots.overlaps(slots))
+            .collect();
+        if busy.len() >= FORWARD_CALLS_MAX {
+            return None;
+        }
+        let (mut items, mut held) = (Vec::<Item>::new(), Vec::new());
+        let (mut request, mut connections) = (Request::default(), HashSet::new());
+        while let Some(item) = queue.items.pop_front() {
+            let connection = item.connection();
+            if busy.iter().any(|one| one.connections.contains(&connection)) {
+                held.push(item);
+                continue;
+            }
+            let Forward {
+                caller,
+                command,
+                level,
+                ..
+            } = &item.forward;
+            if command.is_empty() {
+                let moved = format!("MOVED {} {}", item.slot(), leader.1.client());
+                self.replies.push(item.error(&moved));
+                continue;
+            }
+            let is_full = request.bytes() + command.len() > ENTRY_BYTES_SOFT;
+            if items
+                .first()
+                .is_some_and(|first| is_full || first.kind() != item.kind())
+            {
+                queue.items.push_front(item);
+                break;
+            }
+            request.push(command, caller.read, caller.protocol);
+            if !caller.read {
+                request.raise(*level);
+            }
+            connections.insert(connection);
+            items.push(item);
+        }
+        held.into_iter()
+            .rev()
+            .for_each(|item| queue.items.push_front(item));
+        let (is_shared, _) = items.first()?.kind();
+        self.next_number += 1;
+        self.flights.push(Flight {
+            id: self.next_number,
+            slots,
+            leader: leader.0,
+            items,
+            connections,
+            timeout_ms: now_ms + FORWARD_TIMEOUT_MS + request.bytes() as u64 / FORWARD_BYTES_PER_MS,
+            deposed_ms: None,
+        });
+        Some(Call {
+            id: self.next_number,
+            group: slots.start,
+            leader: leader.clone(),
+            is_shared,
+            request,
+        })
+    }
+
+    /// A call has ended. One that was given up is ignored.
+    pub fn ended(&mut self, id: u64, outcome: Outcome, map: &GroupMap) {
+        let Some(at) = self.flights.iter().position(|one| one.id == id) else {
+            return;
+        };
+        let Flight { slots, items, .. } = self.flights.swap_remove(at);
+        let mut again = Vec::new();
+        let has_failed = match outcome {
+            Outcome::Done(index, replies) if replies.len() == items.len() => {
+                for (item, reply) in items.into_iter().zip(replies) {
+                    let caller = item.forward.caller;
+                    let written = (!caller.read).then_some((slots.start, index));
+                    match reply.is_empty() {
+                        true => again.push(item),
+                        false => self.replies.push(Forwarded {
+                            caller,
+                            reply,
+                            written,
+                        }),
+                    }
+                }
+                again
+                    .iter()
+                    .any(|item| map.route(item.slot()).start == slots.start)
+            }
+            Outcome::Refused => {
+                again = items;
+                true
+            }
+            Outcome::Done(..) | Outcome::Unknown => {
+                // A read that ran again might see a later write of its own connection.
+                let writes = items.iter().filter(|item| !item.forward.caller.read);
+                let writers: HashSet<Connection> = writes.map(Item::connection).collect();
+                for item in items {
+                    match writers.contains(&item.connection()) {
+                        true => self.replies.push(item.error(&Unavailable::Uncertain)),
+                        false => again.push(item),
+                    }
+                }
+                true
+            }
+        };
+        let queue = self.queues.entry(slots.start).or_default();
+        match has_failed {
+            true => queue.must_seek = true,
+            false => queue.backoff_ms = 0,
+        }
+        if !again.is_empty() {
+            self.requeue(again, map);
+        }
+        self.wake();
+    }
+
+    /// Gives up the calls and commands that have waited too long. About ten times a second.
+    pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
+        let mut lost = Vec::new();
+        for flight in &mut self.flights {
+            let is_deposed = leader_of(flight.slots.start) != Some(flight.leader);
+            flight.deposed_ms = is_deposed.then(|| flight.deposed_ms.unwrap_or(now_ms));
+            let deposed_ms = flight
+                .deposed_ms
+                .map(|since_ms| since_ms + FORWARD_DEPOSED_MS);
+            if now_ms > flight.timeout_ms.min(deposed_ms.unwrap_or(u64::MAX)) {
+                lost.push(flight.id);
+            }
+        }
+        lost.into_iter()
+            .for_each(|id| self.ended(id, Outcome::Unknown, map));
+        for (id, queue) in &mut self.queues {
+            let is_down = queue.backoff_ms > 0 && (queue.is_seeking || queue.must_seek);
+            let is_due = |item: &Item| is_down && now_ms > item.since_ms + BATCH_PATIENCE_MS;
+            while queue.items.front().is_some_and(is_due)
+                && let Some(item) = queue.items.pop_front()
+            {
+                let why = format!(
+                    "CLUSTERDOWN no leader is known for slots {}",
+                    map.route(*id)
+                );
+                self.replies.push(item.error(&why));
+            }
+        }
+    }
+
+    /// Moves waiting commands to the queues of groups that are new in the map.
+    #[inline]
+    fn regroup(&mut self, map: &GroupMap) {
+        if self.groups != map.len() {
+            self.requeue(Vec::new(), map);
+        }
+    }
+
+    /// Puts `items` among those that wait, each in its group's queue and in the order of arrival.
+    fn requeue(&mut self, mut items: Vec<Item>, map: &GroupMap) {
+        let is_regrouped = std::mem::replace(&mut self.groups, map.len()) != map.len();
+        let touched: HashSet<u16> = items
+            .iter()
+            .map(|item| map.route(item.slot()).start)
+            .collect();
+        for (id, queue) in &mut self.queues {
+            if is_regrouped || touched.contains(id) {
+                items.extend(queue.items.drain(..));
+            }
+        }
+        items.sort_by_key(|item| item.number);
+        for item in items {
+            let queue = self.queues.entry(map.route(item.slot()).start).or_default();
+            queue.items.push_back(item);
+        }
+    }
+}

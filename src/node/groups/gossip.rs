@@ -1,0 +1,330 @@
+//! Keeps the map of the groups current.
+//!
+//! Once a second a leader asks one member of every other group for that group's report, and a follower asks its leader
+//! for the whole map. A node without a leader asks the other groups itself. The members are kept on disk, so that the
+//! groups find each other after a restart.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use futures::future::join_all;
+
+use crate::address::NodeAddress;
+use crate::clock;
+use crate::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
+use crate::log::meta::Meta;
+use crate::node::cluster::group_map::{self, GroupMap};
+use crate::node::cluster::membership::{Cluster, Partitioner};
+use crate::node::cluster::rpc;
+use crate::node::cluster::topology::{GroupView, Topology};
+use crate::node::cluster::view::{MemberView, address_of};
+use crate::raft::{CallError, MemberState, shown_term};
+use crate::rt::{self, net};
+
+use super::{Flag, GROUPS, Groups};
+
+/// Key of the groups' members in the meta store.
+const STORED_MAP: &str = "groups";
+
+pub(super) struct Gossip {
+    due_ms: Cell<u64>,
+    round: Flag,
+    /// By group: counts the members that were tried.
+    turns: RefCell<BTreeMap<u16, usize>>,
+    /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
+    is_unsure: Cell<bool>,
+    /// The map's seeds as they are on disk, and the number of groups that pub/sub knows.
+    stored: RefCell<Vec<u8>>,
+    relayed: Cell<usize>,
+    routes: RefCell<Routes>,
+}
+
+/// Where clients reach each group's leader, by the groups' ids. Every core has a copy, for `MOVED`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Routes(Arc<[(u16, Option<String>)]>);
+
+impl Routes {
+    /// The group that `slot` is routed to, and its leader.
+    pub fn of(&self, slot: u16) -> Option<(u16, Option<&str>)> {
+        let after = self.0.partition_point(|(id, _)| *id <= slot);
+        let (id, leader) = self.0.get(after.checked_sub(1)?)?;
+        Some((*id, leader.as_deref()))
+    }
+}
+
+/// The map that a node starts with.
+pub fn stored_map(meta: &Meta) -> GroupMap {
+    let mut map = GroupMap::default();
+    if meta
+        .get(STORED_MAP)
+        .is_some_and(|seeds| !map.merge_encoded(&seeds))
+    {
+        tracing::warn!("cannot read the stored map of the groups; asking the leader for it");
+    }
+    map
+}
+
+impl Gossip {
+    pub(super) fn new(cluster: &Cluster) -> Gossip {
+        Gossip {
+            due_ms: Cell::new(0),
+            round: Flag::default(),
+            turns: RefCell::default(),
+            is_unsure: Cell::new(cluster.own.is_witness),
+            stored: cluster.map.borrow().seeds().into(),
+            relayed: Cell::new(0),
+            routes: RefCell::default(),
+        }
+    }
+}
+
+impl Groups {
+    /// This node's group among the others.
+    pub fn topology(&self) -> Topology {
+        let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
+        let mut own = self.own_group();
+        own.slots.end = own.slots.end.min(map.route(own.slots.start).end);
+        let mut others = map.reports();
+        others.retain(|group| group.slots.start != own.slots.start);
+        let is_listed = |one: &&MemberState| {
+            one.leaves_for
+                .is_some_and(|id| map.ids().any(|known| known == id))
+        };
+        let members = self.group().state().members;
+        Topology {
+            departed: members
+                .iter()
+                .filter(is_listed)
+                .map(|one| one.member.id)
+                .collect(),
+            is_forming: self.is_forming(),
+            has_unowned_keys: catalog.has_unowned_keys(),
+            own,
+            others,
+        }
+    }
+
+    /// The routes, if they have changed since the last call.
+    pub fn new_routes(&self) -> Option<Routes> {
+        let map = self.cluster.map.borrow();
+        let route = |id| (id, map.leader(id).map(|leader| leader.address.client()));
+        let routes = Routes(map.ids().map(route).collect());
+        (self.gossip.routes.replace(routes.clone()) != routes).then_some(routes)
+    }
+
+    /// The leader of a group: its id and its address.
+    pub(super) fn leader_of(&self, id: u16) -> Option<(u64, NodeAddress)> {
+        if id == self.group().id() {
+            let leader = self
+                .group()
+                .leader()
+                .filter(|_| self.group().has_quorum())?;
+            return Some((leader.id, address_of(&leader)));
+        }
+        let map = self.cluster.map.borrow();
+        map.leader(id)
+            .map(|leader| (leader.id, leader.address.clone()))
+    }
+
+    /// This node's group as it sees it now.
+    fn own_group(&self) -> GroupView {
+        let (state, catalog) = (self.group().state(), self.catalog());
+        let leads = state.leader == Some(state.node_id);
+        let member = |one: &MemberState| MemberView {
+            id: one.member.id,
+            address: address_of(&one.member),
+            zone: one.member.zone.clone(),
+            voter: one.is_voter,
+            is_witness: one.member.is_witness,
+            reachable: !leads || self.rpc().reaches(one),
+            last_contact_ms: None,
+            matched_index: one.matched_index,
+        };
+        let staying = state.members.iter().filter(|one| one.leaves_for.is_none());
+        let (keys, bytes) = self.usage.borrow().size();
+        let mut slots = catalog.slots();
+        if slots.start != self.group().id() {
+            slots = self.cluster.map.borrow().route(self.group().id());
+            slots.start = self.group().id();
+        }
+        let leader_id = state.leader.filter(|_| state.has_quorum);
+        GroupView {
+            slots,
+            term: shown_term(state.term),
+            leader_id,
+            members: staying.map(member).collect(),
+            keys,
+            bytes,
+            revision: catalog.revision(),
+            age_ms: leader_id.and(self.group().last_contact_ms()),
+        }
+    }
+
+    /// The same for other nodes. `None` unless the shards have applied the entry that the group began with.
+    fn own_report(&self) -> Option<GroupView> {
+        let catalog = self.catalog();
+        let has_split = catalog.slots().start != 0 || catalog.slots().count() < crate::slot::SLOTS;
+        (has_split && catalog.slots().start == self.group().id()).then(|| self.own_group())
+    }
+
+    /// The encoded report of this node's group, or the `whole` map.
+    pub(super) fn reports(&self, whole: bool) -> Vec<u8> {
+        let mut reports: Vec<GroupView> = self.own_report().into_iter().collect();
+        if whole {
+            let mut known = self.cluster.map.borrow().reports();
+            known.retain(|group| {
+                reports
+                    .iter()
+                    .all(|own| own.slots.start != group.slots.start)
+            });
+            reports.extend(known);
+        }
+        group_map::encode(&reports)
+    }
+
+    /// Takes encoded reports of another node.
+    pub(super) fn hear(&self, reports: &[u8]) {
+        self.cluster.map.borrow_mut().merge_encoded(reports);
+        self.forwarder.borrow_mut().wake();
+        self.rpc().sequencer.parker.notify();
+    }
+
+    /// Has pub/sub reach a new group at once. Cheap unless there is one.
+    pub(super) fn relay_to_new_groups(&self) {
+        if self.gossip.relayed.get() != self.cluster.map.borrow().len() {
+            self.update_relay();
+        }
+    }
+
+    fn update_relay(&self) {
+        let map = self.cluster.map.borrow();
+        self.gossip.relayed.set(map.len());
+        let members = map
+            .members()
+            .map(|(group, one)| (group, one.id, one.address.clone()));
+        self.rpc().relay.set_groups(members.collect());
+    }
+
+    pub(super) fn gossip_when_due(self: &Rc<Self>) {
+        let has_groups = !self.cluster.map.borrow().is_empty() || self.catalog().is_partitioned();
+        if !has_groups && !self.gossip.is_unsure.get() {
+            return;
+        }
+        if let Some(report) = self.own_report() {
+            self.cluster.map.borrow_mut().merge(report);
+        }
+        let map = self.cluster.map.borrow();
+        let is_complete = !map.has_gap() && map.ids().all(|id| map.has_led(id));
+        let now_ms = clock::steady_ms();
+        // A node that lacks a group asks sooner.
+        let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };
+        if now_ms + early_ms < self.gossip.due_ms.get() {
+            return;
+        }
+        let Some(round) = self.gossip.round.raise() else {
+            return;
+        };
+        self.gossip.due_ms.set(now_ms + GOSSIP_MS);
+        let groups = self.clone();
+        rt::spawn(async move {
+            groups.gossip().await;
+            groups.store_map().await;
+            drop(round);
+        });
+    }
+
+    async fn gossip(self: &Rc<Self>) {
+        let own = self.group().id();
+        if let Some((id, leader)) = self.leader_of(own)
+            && id != self.cluster.own.id
+        {
+            // Not on the lane of forwarded batches, where a call makes the leader announce every commit.
+            let call = self
+                .rpc()
+                .transport
+                .call_apart(&leader, self.question(true));
+            self.take_answer(call).await;
+            return;
+        }
+        let ids: Vec<u16> = self
+            .cluster
+            .map
+            .borrow()
+            .ids()
+            .filter(|id| *id != own)
+            .collect();
+        let poll = async |id| self.poll(id, true).await || self.poll(id, false).await;
+        join_all(ids.into_iter().map(poll)).await;
+    }
+
+    /// Asks the leader of a group, if that is preferred and known, or else its next member. Returns whether the
+    /// group has a leader by the answer.
+    pub(super) async fn poll(&self, id: u16, prefers_leader: bool) -> bool {
+        let leader = self.leader_of(id).filter(|_| prefers_leader);
+        let Some(to) = leader
+            .map(|(_, address)| address)
+            .or_else(|| self.next_member(id))
+        else {
+            return false;
+        };
+        let whole = self.cluster.map.borrow().has_gap();
+        let call = self.rpc().transport.call(&to, self.question(whole));
+        self.take_answer(call).await && self.leader_of(id).is_some()
+    }
+
+    /// The members of a group in turn. If none leads, it may have moved: discovered nodes take their turns too.
+    fn next_member(&self, id: u16) -> Option<NodeAddress> {
+        let map = self.cluster.map.borrow();
+        let leader = map.leader(id).map(|leader| leader.id);
+        let members = map.members().filter(|(group, _)| *group == id);
+        let others = members.filter(|(_, one)| !one.is_witness && Some(one.id) != leader);
+        let mut candidates: Vec<NodeAddress> = others.map(|(_, one)| one.address.clone()).collect();
+        if let (Some(finder), None) = (&self.cluster.finder, leader) {
+            let is_new = |found: &NodeAddress| map.members().all(|(_, one)| one.address != *found);
+            candidates.extend(finder.addresses().into_iter().filter(is_new));
+        }
+        candidates.retain(|address| *address != self.cluster.address);
+        let mut turns = self.gossip.turns.borrow_mut();
+        let turn = turns.entry(id).and_modify(|turn| *turn += 1).or_default();
+        let at = turn.checked_rem(candidates.len())?;
+        Some(candidates.swap_remove(at))
+    }
+
+    fn question(&self, whole: bool) -> Bytes {
+        let mut request = self.request(GROUPS);
+        request.put_u8(whole.into());
+        request.freeze()
+    }
+
+    async fn take_answer(&self, call: impl Future<Output = Result<Bytes, CallError>>) -> bool {
+        let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+        let answer = answer.and_then(Result::ok);
+        let Some(reports) = answer.as_deref().and_then(rpc::done) else {
+            return false;
+        };
+        self.gossip.is_unsure.set(false);
+        self.hear(reports);
+        true
+    }
+
+    /// Passes changed memberships on to pub/sub and to the disk.
+    async fn store_map(&self) {
+        let seeds = self.cluster.map.borrow().seeds();
+        if *self.gossip.stored.borrow() == seeds || self.has_stopped() {
+            return;
+        }
+        self.update_relay();
+        match self
+            .unless_stopped(self.cluster.meta.put(STORED_MAP, seeds.clone()))
+            .await
+        {
+            Some(Ok(())) => drop(self.gossip.stored.replace(seeds)),
+            Some(Err(error)) => tracing::warn!("cannot persist the map of the groups: {error}"),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Keeps the shared catalog of every group equal to the first group's (`catalog/shared.rs`).
+//!
+//! After a change, the first group's leader has the other leaders fetch it, and only then replies. A group that misses
+//! this sees the higher revision in the first group's next report.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::future::join_all;
+
+use crate::catalog::Change;
+use crate::command::partition;
+use crate::limits::{BATCH_PATIENCE_MS, SHARED_CATALOG_WAIT_MS};
+use crate::node::cluster::rpc;
+use crate::resp::owned::Reply;
+use crate::rt::{self, net};
+
+use super::{DIFFERENCE, Groups, MIRROR, POLL, done};
+
+impl Groups {
+    /// First group: waits until the other groups have its changes so far, or for the timeout. Returns the revision.
+    pub(super) async fn spread_catalog(self: &Rc<Self>) -> u64 {
+        let Ok(Reply::Int(revision)) = self.run(partition::REVISION, &[]).await else {
+            return 0;
+        };
+        let revision = revision as u64;
+        let has_arrived = || self.catalog.borrow().revision() >= revision;
+        self.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+        let tell = async |id: u16| -> Option<()> {
+            if self.leader_of(id).is_none() {
+                self.poll(id, true).await;
+            }
+            let mut request = self.request(MIRROR);
+            request.put_u64_le(revision);
+            self.ask(&self.leader_of(id)?.1, request)
+                .await
+                .ok()
+                .map(drop)
+        };
+        let others: Vec<u16> = self
+            .cluster
+            .map
+            .borrow()
+            .ids()
+            .filter(|id| *id != 0)
+            .collect();
+        let timeout = Duration::from_millis(SHARED_CATALOG_WAIT_MS);
+        net::within(timeout, join_all(others.into_iter().map(tell))).await;
+        revision
+    }
+
+    pub(super) fn serve_difference(&self, inventory: &[u8]) -> Bytes {
+        let catalog = self.catalog();
+        if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.own.is_witness {
+            return rpc::text("this node does not have the shared catalog");
+        }
+        match Change::from_bytes(inventory) {
+            Ok(inventory) => done(&catalog.difference(&inventory).to_bytes()),
+            Err(why) => rpc::text(&why),
+        }
+    }
+
+    pub(super) async fn serve_mirror(self: Rc<Self>, mut body: Bytes) -> Bytes {
+        let Ok(revision) = body.try_get_u64_le() else {
+            return rpc::text("truncated request");
+        };
+        while self.catalog().revision() < revision {
+            let Some(_mirroring) = self.mirroring.raise() else {
+                rt::sleep(POLL).await;
+                continue;
+            };
+            if self.mirror().await.is_none() {
+                return rpc::text("cannot fetch the shared catalog");
+            }
+        }
+        rpc::ok()
+    }
+
+    /// On a leader: fetches the changes that the first group reports.
+    pub(super) fn mirror_when_behind(self: &Rc<Self>) {
+        let (first, catalog) = (self.cluster.map.borrow().report(0), self.catalog());
+        let is_ahead = first
+            .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());
+        if is_ahead && let Some(mirroring) = self.mirroring.raise() {
+            let groups = self.clone();
+            rt::spawn(async move {
+                groups.mirror().await;
+                drop(mirroring);
+            });
+        }
+    }
+
+    /// `None` unless this group's catalog has advanced.
+    async fn mirror(self: &Rc<Self>) -> Option<()> {
+        let catalog = Some(self.catalog()).filter(|catalog| catalog.slots().start != 0)?;
+        if self.leader_of(0).is_none() {
+            self.poll(0, true).await;
+        }
+        let mut request = self.request(DIFFERENCE);
+        request.put_slice(&catalog.inventory().to_bytes());
+        let call = self.ask(&self.leader_of(0)?.1, request);
+        let answer = net::within(Duration::from_millis(BATCH_PATIENCE_MS), call)
+            .await?
+            .ok()?;
+        let difference = rpc::done(&answer)?;
+        // What this build cannot apply must not reach the log.
+        let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
+        (*catalog)
+            .clone()
+            .make(catalog.mirroring(base, change)?)
+            .ok()?;
+        let arguments = [base.to_string().into_bytes(), difference.to_vec()];
+        self.run(partition::MIRROR, &[&arguments[0], &arguments[1]])
+            .await
+            .ok()?;
+        let has_advanced = || self.catalog.borrow().revision() > base;
+        self.wait_until(SHARED_CATALOG_WAIT_MS, has_advanced)
+            .await
+            .then_some(())
+    }
+}

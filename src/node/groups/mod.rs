@@ -1,0 +1,289 @@
+//! Partitioning: this node's group among others. It lives on the Raft core.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
+//! | `upkeep` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
+//! | `gossip` | keeps the map of the groups current |
+//! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
+//! | `serve` | runs the commands of other groups' clients |
+//! | `mirror` | keeps the shared catalog equal to the first group's |
+//! | `usage` | what the cores report: sizes, and commands over several slots |
+//!
+//! Invariants
+//! - A group serves a slot only while its own log says so (`catalog/partition.rs`, `shard/partition.rs`).
+//! - A group begins by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
+//! - A forwarded command is sent again only if it has certainly not run, or is a read.
+//! - The commands of one connection on one slot run in their order.
+//!
+//! | first byte of a call | after the cluster id u64 | answer after 0 |
+//! |---|---|---|
+//! | 80 groups | 1 for the whole map, else 0 | reports, see `group_map` |
+//! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::proxy` | see `serve` |
+//! | 82 acks | group u16, index u64, replicas u8, 1 on disk, ms to wait u16 | count u8 |
+//! | 83 difference | an inventory | a change of the catalog |
+//! | 84 mirror | revision u64 | nothing, once it is applied |
+//! | 85 objections | | why a split needs `FORCE`, or nothing |
+
+mod calls;
+mod forwarder;
+#[cfg(test)]
+mod forwarder_tests;
+mod gossip;
+mod mirror;
+mod serve;
+mod split;
+mod upkeep;
+pub mod usage;
+mod walk;
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::{LocalBoxFuture, ready};
+
+use crate::address::NodeAddress;
+use crate::catalog::Catalog;
+use crate::command::{by_id, mutation};
+use crate::config::Durability;
+use crate::error::Unavailable;
+use crate::node::cluster::membership::{Cluster, Partitioner};
+use crate::node::cluster::rpc::{self, Rpc};
+use crate::node::order::proxy::{Request, replies_in};
+use crate::raft::{CallError, ChangeError, Group};
+use crate::resp::Protocol;
+use crate::resp::owned::Reply;
+use crate::rt::{self, net};
+
+pub use forwarder::Forwarded;
+use forwarder::Forwarder;
+use gossip::Gossip;
+pub use gossip::{Routes, stored_map};
+use usage::Usage;
+
+const GROUPS: u8 = 80;
+const RUN: u8 = 81;
+const ACKS: u8 = 82;
+const DIFFERENCE: u8 = 83;
+const MIRROR: u8 = 84;
+const OBJECTIONS: u8 = 85;
+
+/// How often a task that waits for the shards checks whether the node has stopped.
+const STOP_POLL: Duration = Duration::from_millis(100);
+
+/// How often a task checks a condition that nothing announces.
+const POLL: Duration = Duration::from_millis(1);
+
+/// This node's part in partitioning.
+pub struct Groups {
+    cluster: Rc<Cluster>,
+    /// As the Raft core has it.
+    catalog: RefCell<Arc<Catalog>>,
+    usage: RefCell<Usage>,
+    /// Servers of Redis that replicate from this node.
+    replicas: Cell<usize>,
+    forwarder: RefCell<Forwarder>,
+    gossip: Gossip,
+    splitting: Flag,
+    upkeep: Flag,
+    mirroring: Flag,
+}
+
+/// Admits one task at a time.
+#[derive(Default)]
+struct Flag(Rc<Cell<bool>>);
+
+struct Raised(Rc<Cell<bool>>);
+
+impl Flag {
+    /// `None` if another task has it.
+    fn raise(&self) -> Option<Raised> {
+        (!self.0.replace(true)).then(|| Raised(self.0.clone()))
+    }
+}
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        self.0.set(false);
+    }
+}
+
+impl Groups {
+    pub fn start(cluster: Rc<Cluster>) -> Rc<Groups> {
+        let groups = Rc::new(Groups {
+            gossip: Gossip::new(&cluster),
+            cluster,
+            catalog: RefCell::default(),
+            usage: RefCell::default(),
+            replicas: Cell::new(0),
+            forwarder: RefCell::default(),
+            splitting: Flag::default(),
+            upkeep: Flag::default(),
+            mirroring: Flag::default(),
+        });
+        let weak: Weak<Groups> = Rc::downgrade(&groups);
+        groups.cluster.partitioner.get_or_init(|| weak);
+        groups
+    }
+
+    /// Takes what this node's cores report to. Once, before they serve.
+    pub fn attach(&self, usage: Usage) {
+        self.usage.replace(usage);
+    }
+
+    pub fn follow_catalog(&self, catalog: Arc<Catalog>) {
+        self.catalog.replace(catalog);
+    }
+
+    /// About ten times a second. `replicas` servers of Redis replicate from this node.
+    pub fn tick(self: &Rc<Self>, replicas: usize) {
+        self.replicas.set(replicas);
+        self.gossip_when_due();
+        if self.catalog().is_partitioned() {
+            self.expire_calls();
+            self.keep_up();
+        }
+    }
+
+    /// Whether `RAFT SPLIT` is at work here.
+    pub fn is_splitting(&self) -> bool {
+        self.splitting.0.get()
+    }
+
+    fn rpc(&self) -> &Rc<Rpc> {
+        &self.cluster.rpc
+    }
+
+    fn group(&self) -> &Group {
+        &self.cluster.rpc.group
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.catalog.borrow().clone()
+    }
+
+    fn leads(&self) -> bool {
+        let standing = self.group().standing();
+        standing.leads && standing.has_quorum
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.group().standing().failed
+    }
+
+    /// Waits until `is_done`, for `timeout_ms` at most. Returns whether it is.
+    async fn wait_until(&self, timeout_ms: u64, is_done: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        while !is_done() {
+            if Instant::now() > deadline || self.has_stopped() {
+                return false;
+            }
+            rt::sleep(POLL).await;
+        }
+        true
+    }
+
+    /// Awaits what the shards are to answer; `None` if the node stops first.
+    async fn unless_stopped<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
+        let mut answer = pin!(answer);
+        while !self.has_stopped() {
+            if let Some(answer) = net::within(STOP_POLL, &mut answer).await {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
+    /// Runs an internal command in this group.
+    ///
+    /// # Errors
+    /// It was refused, has failed, or its outcome is unknown.
+    async fn run(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
+        let (mut command, mut request) = (Vec::new(), Request::at(Durability::High));
+        mutation::write_slices(&mut command, id, mutation::MANY, 0, arguments);
+        let is_read = by_id(id).is_some_and(|spec| !spec.writes());
+        request.push(&command, is_read, Protocol::Resp2);
+        let taken = self.rpc().sequencer.take_guests(request.to_bytes());
+        let answer = self
+            .unless_stopped(taken.ok_or(Unavailable::NoLeader)?)
+            .await;
+        let answer = answer.and_then(Result::ok).ok_or(Unavailable::Stopping)?;
+        let replies = answer.and_then(replies_in).ok_or(Unavailable::NoLeader)?.1;
+        match replies.first().and_then(|reply| crate::resp::parse(reply)) {
+            Some(Reply::Error(why)) => Err(ChangeError::Late(why)),
+            Some(reply) => Ok(reply),
+            None => Err(Unavailable::NoLeader.into()),
+        }
+    }
+
+    /// The start of a call of this kind.
+    fn request(&self, kind: u8) -> BytesMut {
+        let mut request = BytesMut::from(&[kind][..]);
+        request.put_u64_le(self.cluster.cluster_id.known());
+        request
+    }
+
+    /// Calls a node, which may be this one.
+    fn ask(
+        self: &Rc<Self>,
+        to: &NodeAddress,
+        request: BytesMut,
+    ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
+        if *to != self.cluster.address {
+            return self.rpc().transport.call(to, request.freeze());
+        }
+        let answer = self.clone().call(request.freeze());
+        Box::pin(async { Ok(answer.await) })
+    }
+}
+
+/// A successful answer with this result.
+fn done(result: &[u8]) -> Bytes {
+    [&rpc::ok()[..], result].concat().into()
+}
+
+impl Partitioner for Groups {
+    fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
+        let now = |answer: Bytes| Box::pin(ready(answer));
+        let cluster_id = self.cluster.cluster_id.known();
+        if cluster_id == 0 || request.get(1..9) != Some(&cluster_id.to_le_bytes()) {
+            return now(rpc::text(
+                "belongs to another cluster, or has yet to learn the id of its own",
+            ));
+        }
+        let body = request.slice(9..);
+        match request[0] {
+            GROUPS => now(done(&self.reports(body.first() == Some(&1)))),
+            RUN => self.serve(&body),
+            ACKS => Box::pin(self.serve_acks(body)),
+            DIFFERENCE => now(self.serve_difference(&body)),
+            MIRROR => Box::pin(self.serve_mirror(body)),
+            OBJECTIONS => now(done(self.objection().unwrap_or_default().as_bytes())),
+            _ => now(rpc::text("request type not supported by this version")),
+        }
+    }
+
+    fn split(
+        self: Rc<Self>,
+        ids: Vec<u64>,
+        slot: Option<u16>,
+        force: bool,
+    ) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
+        Box::pin(async move {
+            match self.is_forming() {
+                true => Err(ChangeError::Late(
+                    "the bootstrap is still forming its groups".into(),
+                )),
+                false => self.split_off(ids, slot, force).await,
+            }
+        })
+    }
+
+    fn is_forming(&self) -> bool {
+        self.catalog().planned_groups() > 1
+    }
+}

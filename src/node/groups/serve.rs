@@ -1,0 +1,146 @@
+//! Runs the commands that nodes of other groups forward. They enter the log as those that a follower proxies
+//! (`order::proxied`); the origin has checked the user's permissions.
+//!
+//! | bytes of an answer | meaning |
+//! |---|---|
+//! | 1 | 0: they have run; 1: none has; 2: unknown. Or 3 and a text, and nothing else: none has |
+//! | 8 | after a change of the shared catalog, its revision |
+//! | 4, .. | the length of a map, and the map: it is sent if the origin's is evidently outdated |
+//! | .. | the replies, as in `order::proxy` |
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::future::{LocalBoxFuture, ready};
+
+use crate::command::{EXEC, Flags, by_id, custom, mutation, queued_command};
+use crate::error::Unavailable;
+use crate::limits::WAIT_ROUND_MS;
+use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::rpc;
+use crate::node::order::proxy::{ALL, Request, replies_in};
+use crate::resp::Error;
+
+use super::{Groups, done};
+
+pub(super) const RAN: u8 = 0;
+pub(super) const REFUSED: u8 = 1;
+const UNKNOWN: u8 = 2;
+
+impl Groups {
+    /// The commands are queued before this returns, so calls keep their order.
+    pub(super) fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+        let head = body.first_chunk::<3>();
+        let is_own = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
+        let Some([_, _, is_shared]) = head.filter(is_own).filter(|_| self.leads()).copied() else {
+            return Box::pin(ready(self.answer(REFUSED, 0, true, &[])));
+        };
+        let request = self.screened(body.slice(3..));
+        let Some(served) = request.and_then(|one| self.rpc().sequencer.take_guests(one)) else {
+            return Box::pin(ready(rpc::text("cannot parse the forwarded commands")));
+        };
+        Box::pin(async move {
+            let replies = match self.unless_stopped(served).await {
+                Some(Ok(Some(replies))) => replies,
+                Some(Ok(None)) => return self.answer(REFUSED, 0, true, &[]),
+                Some(Err(_)) | None => return self.answer(UNKNOWN, 0, false, &[]),
+            };
+            let revision = match is_shared {
+                0 => 0,
+                _ => self.spread_catalog().await,
+            };
+            let parsed = replies_in(replies.clone());
+            let has_moved = parsed.is_some_and(|(_, replies)| replies.iter().any(Bytes::is_empty));
+            self.answer(RAN, revision, has_moved, &replies)
+        })
+    }
+
+    fn answer(&self, kind: u8, revision: u64, with_map: bool, replies: &[u8]) -> Bytes {
+        let map = if with_map {
+            self.reports(true)
+        } else {
+            Vec::new()
+        };
+        let mut answer = BytesMut::with_capacity(13 + map.len() + replies.len());
+        answer.put_u8(kind);
+        answer.put_u64_le(revision);
+        answer.put_u32_le(map.len() as u32);
+        answer.put_slice(&map);
+        answer.put_slice(replies);
+        answer.freeze()
+    }
+
+    /// Applies the admission checks that depend on this group: its memory, and its voters.
+    fn screened(&self, request: Bytes) -> Option<Bytes> {
+        if request.first()? & ALL != 0 && self.rpc().copies.are_voters_missing() {
+            let error = Unavailable::NoReplicas.to_string();
+            let refused = Request::rewritten(&request, |_, out| write_error(&error, out))?;
+            return Some(refused.without_all().to_bytes());
+        }
+        match self.rpc().sequencer.is_memory_full() {
+            true => Some(Request::rewritten(&request, write_when_full)?.to_bytes()),
+            false => Some(request),
+        }
+    }
+
+    /// Answers `WAIT` or `WAITAOF` for a write that another node has forwarded.
+    pub(super) async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
+        let mut read = || {
+            body.try_get_u16_le()
+                .ok()
+                .filter(|id| *id == self.group().id())?;
+            let awaited = Awaited {
+                index: body.try_get_u64_le().ok()?,
+                replicas: body.try_get_u8().ok()?,
+                on_disk: body.try_get_u8().ok()? != 0,
+                until_ms: 0,
+                found: 0,
+                began_on_primary: true,
+            };
+            Some((awaited, u64::from(body.try_get_u16_le().ok()?)))
+        };
+        let Some((awaited, timeout_ms)) = read() else {
+            return rpc::text("this node is not of that group");
+        };
+        let timeout = Duration::from_millis(timeout_ms.min(WAIT_ROUND_MS));
+        match self.rpc().copies.awaited(awaited, timeout).await {
+            Ok(count) => done(&[count as u8]),
+            Err(error) => rpc::text(&error.to_string()),
+        }
+    }
+}
+
+/// Appends a command that does nothing but reply with `error`.
+fn write_error(error: &str, out: &mut Vec<u8>) {
+    let id = crate::command::REFUSED;
+    mutation::write_slices(out, id, mutation::MANY, 0, &[error.as_bytes()]);
+}
+
+/// Appends a write as it is logged while memory is full.
+fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
+    match out_of_memory(command) {
+        Some(error) => write_error(&error, out),
+        None => {
+            let start = out.len();
+            out.extend_from_slice(command);
+            mutation::note_memory_full(&mut out[start..]);
+        }
+    }
+}
+
+/// The reply to a command that needs memory.
+fn out_of_memory(command: &[u8]) -> Option<String> {
+    let (head, mut spans, mut inner) = (mutation::head(command)?, Vec::new(), Vec::new());
+    let (spec, args) =
+        custom::stands_for(by_id(head.id)?, mutation::args(command, head, &mut spans)?);
+    let error = Error::OUT_OF_MEMORY.0;
+    if spec.id != EXEC {
+        return spec.flags.has(Flags::DENYOOM).then(|| error.to_string());
+    }
+    let mut grows = |queued| {
+        queued_command(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
+    };
+    let grows = args.iter_from(2).any(&mut grows);
+    grows.then(|| format!("EXECABORT Transaction discarded because of: {error}"))
+}

@@ -1,0 +1,353 @@
+//! `RAFT SPLIT` on the leader: its conditions, the choice of the slot, and the split entry.
+//!
+//! Nothing changes before that entry is appended, and nothing here is needed after it: `raft/group/split.rs` starts
+//! the new group, and `upkeep.rs` does the rest on whichever node leads.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+
+use crate::catalog::Catalog;
+use crate::command::partition::WEIGH;
+use crate::error::Unavailable;
+use crate::limits::{
+    CAUGHT_UP_ENTRIES_MAX, DIGESTS_KEPT, FORWARD_BACKOFF_MS_MAX, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS,
+};
+use crate::node::cluster::digests::Point;
+use crate::node::cluster::rpc;
+use crate::node::cluster::view::address_of;
+use crate::raft::{ChangeError, Member, MemberState};
+use crate::resp::owned::Reply;
+use crate::rt::{self, net};
+use crate::slot::{SLOTS, SlotRange};
+
+use super::walk::Walk;
+use super::{Groups, OBJECTIONS};
+
+/// Bytes of a key in the reply to [`WEIGH`].
+const WEIGHT_BYTES: usize = 10;
+
+/// The pause between two questions to a learner or to the new group.
+const ASK_AGAIN: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
+
+fn invalid<T>(why: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Invalid(why.into()))
+}
+
+fn late<T>(why: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Late(why.into()))
+}
+
+impl Groups {
+    /// Makes the learners `ids` a group that serves this one's slots from `slot` on.
+    ///
+    /// # Errors
+    /// The condition that does not hold.
+    pub(super) async fn split_off(
+        self: &Rc<Self>,
+        ids: Vec<u64>,
+        slot: Option<u16>,
+        force: bool,
+    ) -> Result<(), ChangeError> {
+        let Some(_splitting) = self.splitting.raise() else {
+            return late("another split is in progress");
+        };
+        let term = self.group().standing().term;
+        let learners = self.learners(&ids, force)?;
+        self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
+            .await;
+        check_catalog(&self.catalog(), slot)?;
+        self.check_members(&ids, force).await?;
+        self.check_caught_up(&learners).await?;
+        let weighed = match slot {
+            Some(slot) => slot,
+            None => median_slot(&self.weigh().await?, self.catalog().slots()),
+        };
+        self.compare_digests(&learners).await?;
+        self.check_members(&ids, force).await?;
+        self.check_caught_up(&learners).await?;
+        // The digests have gone through the log, so the catalog is that of this term.
+        check_catalog(&self.catalog(), Some(weighed))?;
+        if self.group().standing().term != term {
+            return Err(Unavailable::Busy("the leader has changed").into());
+        }
+        self.rpc().leaving.replace(ids.clone());
+        self.rpc().sequencer.refuse_foreign_of(&ids);
+        let split = self.group().split(&ids, weighed).await;
+        self.rpc().leaving.take();
+        split?;
+        let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
+        tracing::info!(
+            "split: slots from {weighed} on belong to the new group of {}",
+            addresses.join(", ")
+        );
+        self.await_leader(weighed).await;
+        Ok(())
+    }
+
+    /// The members that are to leave.
+    fn learners(&self, ids: &[u64], force: bool) -> Result<Vec<Member>, ChangeError> {
+        let state = self.group().state();
+        let named = state
+            .members
+            .iter()
+            .filter(|one| ids.contains(&one.member.id));
+        let mut learners = Vec::new();
+        for MemberState {
+            member,
+            is_voter,
+            leaves_for,
+            ..
+        } in named
+        {
+            let address = &member.address;
+            match leaves_for {
+                Some(group) => return invalid(format!("{address} belongs to group {group}")),
+                _ if member.is_witness => {
+                    return invalid(format!("{address} is a witness, which stays in its group"));
+                }
+                _ if *is_voter => {
+                    return invalid(format!(
+                        "{address} is a voter: start new nodes with --join-as learner, or use RAFT DEMOTE"
+                    ));
+                }
+                _ => learners.push(member.clone()),
+            }
+        }
+        if learners.len() != ids.len() {
+            return invalid("a node is named twice");
+        }
+        let zones = |members: &[Member]| {
+            members
+                .iter()
+                .map(|one| &one.zone)
+                .collect::<BTreeSet<_>>()
+                .len()
+        };
+        if zones(&state.voters) > 1 && zones(&learners) < 2 && !force {
+            return invalid(
+                "this group spans several zones, and the new one would not: add FORCE to accept that",
+            );
+        }
+        Ok(learners)
+    }
+
+    /// What would break on this node.
+    pub(super) fn objection(&self) -> Option<String> {
+        let names = self.usage.borrow().recent_names();
+        if !names.is_empty() {
+            return Some(format!(
+                "has lately run commands that a partitioned cluster refuses ({})",
+                names.join(", ")
+            ));
+        }
+        (self.replicas.get() > 0)
+            .then(|| "has Redis replicas, which would keep only one group's keys".to_string())
+    }
+
+    /// Asks every member for its objection. A learner that is to leave has to answer, which also shows that it knows
+    /// the cluster's id.
+    async fn check_members(self: &Rc<Self>, ids: &[u64], force: bool) -> Result<(), ChangeError> {
+        let ask = async |one: MemberState| {
+            let (address, deadline) = (
+                address_of(&one.member),
+                Instant::now() + Duration::from_millis(SPLIT_WAIT_MS),
+            );
+            loop {
+                let call = self.ask(&address, self.request(OBJECTIONS));
+                let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+                match answer.and_then(Result::ok).as_deref().and_then(rpc::done) {
+                    Some(why @ [_, ..]) if !force => {
+                        let why = String::from_utf8_lossy(why);
+                        return invalid(format!(
+                            "{} {why}: add FORCE to split anyway",
+                            address.client()
+                        ));
+                    }
+                    None if ids.contains(&one.member.id) && Instant::now() < deadline => {
+                        rt::sleep(ASK_AGAIN).await
+                    }
+                    None if ids.contains(&one.member.id) => {
+                        return late(format!("{} does not answer", address.client()));
+                    }
+                    _ => return Ok(()),
+                }
+            }
+        };
+        let members = self.group().state().members.into_iter();
+        join_all(members.map(ask)).await.into_iter().collect()
+    }
+
+    async fn check_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
+        let lagging = || {
+            let (copies, last) = (self.group().copies()?, self.group().last_index());
+            learners.iter().find_map(|learner| {
+                let copy = copies.iter().find(|copy| copy.id == learner.id);
+                let matched = copy.and_then(|copy| copy.matched_index);
+                let is_near = matched.is_some_and(|index| index + CAUGHT_UP_ENTRIES_MAX >= last);
+                (!is_near).then(|| (&learner.address, matched.unwrap_or(0), last))
+            })
+        };
+        self.wait_until(SPLIT_WAIT_MS, || lagging().is_none()).await;
+        match lagging() {
+            Some((address, index, last)) => late(format!(
+                "{address} has not caught up: it has entry {index} of {last}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The bytes of each slot.
+    async fn weigh(&self) -> Result<Vec<u64>, ChangeError> {
+        let (mut weights, mut walk) = (vec![0; SLOTS], Walk::new());
+        while let Some(slice) = walk.slice() {
+            let Reply::Array(shares) = self
+                .run(WEIGH, &[slice.code().to_string().as_bytes()])
+                .await?
+            else {
+                return late("cannot weigh the slots");
+            };
+            let mut keys = 0;
+            for share in shares {
+                let Reply::Bytes(share) = share else { continue };
+                for [low, high, bytes @ ..] in share.as_chunks::<WEIGHT_BYTES>().0 {
+                    weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
+                        u64::from_le_bytes(*bytes);
+                    keys += 1;
+                }
+            }
+            walk.advance(keys);
+        }
+        Ok(weights)
+    }
+
+    /// Compares the digests of the whole keyspace with each learner's, slice by slice through the log.
+    async fn compare_digests(&self, learners: &[Member]) -> Result<(), ChangeError> {
+        let (rpc, mut walk, mut points) = (self.rpc(), Walk::new(), Vec::new());
+        if let Some(mismatch) = rpc.digests.view().mismatch {
+            return invalid(format!(
+                "the replicas of this group have diverged {mismatch}"
+            ));
+        }
+        while let Some(slice) = walk.slice() {
+            let index = rpc.sequencer.position().index;
+            rpc.sequencer.ask_digest(slice);
+            let taken = || rpc.digests.point_after(index, slice);
+            self.wait_until(SPLIT_WAIT_MS, || taken().is_some() || !self.leads())
+                .await;
+            let point = taken().ok_or(Unavailable::Busy("the log makes no progress"))?;
+            walk.advance(point.digest.entries());
+            points.push(point);
+            if points.len() == DIGESTS_KEPT / 4 || walk.slice().is_none() {
+                let compared =
+                    join_all(learners.iter().map(|one| self.compare_with(one, &points))).await;
+                compared.into_iter().collect::<Result<(), _>>()?;
+                points.clear();
+            }
+        }
+        Ok(())
+    }
+
+    async fn compare_with(&self, learner: &Member, points: &[Point]) -> Result<(), ChangeError> {
+        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        let address = &learner.address;
+        while Instant::now() < deadline && !self.has_stopped() {
+            let theirs = self
+                .rpc()
+                .digests_of(&address_of(learner))
+                .await
+                .unwrap_or_default();
+            let find = |point: &Point| theirs.iter().find(|one| one.index == point.index);
+            if let Some(point) = points
+                .iter()
+                .find(|point| find(point).is_some_and(|one| one != *point))
+            {
+                return invalid(format!(
+                    "the digest of {address} differs from the leader's at index {}",
+                    point.index
+                ));
+            }
+            if points.iter().all(|point| find(point).is_some()) {
+                return Ok(());
+            }
+            rt::sleep(ASK_AGAIN).await;
+        }
+        late(format!(
+            "{address} has not caught up: its digests are missing"
+        ))
+    }
+
+    /// Waits for the new group's first leader, so that this node's next replies name it.
+    async fn await_leader(&self, id: u16) {
+        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
+            rt::sleep(ASK_AGAIN).await;
+            self.poll(id, false).await;
+        }
+    }
+}
+
+fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError> {
+    let slots = catalog.slots();
+    if catalog.follows() {
+        return invalid(
+            "the cluster replicates from another server: end that with REPLICAOF NO ONE",
+        );
+    }
+    if catalog.eventual_databases() != 0 {
+        return invalid("a cluster with eventual databases cannot be partitioned");
+    }
+    if slots.count() < 2 {
+        return invalid("this group has a single slot");
+    }
+    if slot.is_some_and(|slot| catalog.releasing(slot).is_none()) {
+        return invalid(format!(
+            "SLOT must be from {} to {} in this group",
+            slots.start + 1,
+            slots.last()
+        ));
+    }
+    match catalog.has_unowned_keys() {
+        true => late("the keys of the previous split are still being dropped"),
+        false => Ok(()),
+    }
+}
+
+/// The first slot of the upper half of the bytes. Of several, the one nearest to the middle of the range.
+fn median_slot(weights: &[u64], slots: SlotRange) -> u16 {
+    let weight = |slot: u16| weights[usize::from(slot)];
+    let total: u64 = (slots.start..slots.end).map(weight).sum();
+    let (middle, mut below) = (slots.start.midpoint(slots.end), 0);
+    let candidates = (slots.start + 1..slots.end).map(|slot| {
+        below += weight(slot - 1);
+        (below.abs_diff(total - below), slot.abs_diff(middle), slot)
+    });
+    candidates.min().map_or(middle, |(.., slot)| slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_slot_halves_the_bytes() {
+        let upper = SlotRange {
+            start: 8192,
+            end: 16384,
+        };
+        for (slots, keys, expected) in [
+            (SlotRange::ALL, &[][..], 8192),
+            (upper, &[(5, 900)], 12288),
+            (SlotRange::ALL, &[(10, 5), (20, 5), (30, 10)], 30),
+            (SlotRange::ALL, &[(16382, 7), (16383, 7)], 16383),
+            (upper, &[(9000, 1), (10_000, 1000), (15_000, 3)], 12288),
+        ] {
+            let mut weights = vec![0; SLOTS];
+            keys.iter()
+                .for_each(|(slot, bytes)| weights[*slot] = *bytes);
+            assert_eq!(median_slot(&weights, slots), expected, "{keys:?}");
+        }
+    }
+}

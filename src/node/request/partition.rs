@@ -1,0 +1,243 @@
+//! Requests in a partitioned cluster: those of another group are forwarded or redirected, and those over several slots
+//! are refused. With one group, the latter are only counted.
+
+use crate::client::{Client, Flow, Request, write_command};
+use crate::command::{
+    EXEC, Group, KEEP, Route, Sha, Spec, by_id, is_following, mutation, placement, placement_error,
+    queued_command,
+};
+use crate::config::Durability;
+use crate::limits::FORWARD_CLIENT_BYTES;
+use crate::node::core::engine::Engine;
+use crate::node::order::submission::nobodys;
+use crate::pubsub::Scripts;
+use crate::resp::{Args, Error};
+use crate::shard::{Caller, Forward};
+use crate::slot::Placement;
+
+impl Engine {
+    /// Routes a command on the keyspace whose placement matters.
+    #[inline(never)]
+    pub(super) fn route_placed(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let Request { spec, args, .. } = request;
+        let placed = placement(spec, args);
+        if self.out.partition.slots.is_some() {
+            if self.awaits_old_routes(client) {
+                return Flow::Wait;
+            }
+            let is_elsewhere = !self.runs_here(placed);
+            if spec.group == Group::Scripting {
+                self.note_scripts(spec, args, is_elsewhere);
+            }
+            if is_elsewhere {
+                return self.route_elsewhere(client, request, placed, durability);
+            }
+        }
+        let flow = self.route_here(client, request, durability);
+        if placed.is_refused() && flow != Flow::Wait && !is_following(spec) {
+            self.out.partition.note_cross_slot(spec.name);
+        }
+        flow
+    }
+
+    /// Whether a command goes to this group's shards directly. A change of the shared catalog never does: its reply
+    /// has to wait for the other groups.
+    #[inline]
+    pub(super) fn runs_here(&self, placed: Placement) -> bool {
+        let slots = self.out.partition.slots;
+        slots.is_none_or(|slots| placed != Placement::Shared && placed.is_within(slots))
+    }
+
+    /// Whether a connection has commands in flight that were routed before a split. They may yet be handed back and
+    /// forwarded, and nothing may overtake them.
+    #[inline]
+    pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
+        let slots = self.out.partition.slots.unwrap_or_default();
+        if client.forwarding.routed_by != slots && (client.has_ordered() || client.has_remote()) {
+            return true;
+        }
+        client.forwarding.routed_by = slots;
+        false
+    }
+
+    /// The error for a command that does not run here and is not to be forwarded.
+    pub(super) fn refusal(&self, placed: Placement) -> Option<Error> {
+        let Placement::Slot(slot) = placed else {
+            return placed.is_refused().then(|| placement_error(placed));
+        };
+        // Until the leader is known the command is forwarded: a client would run out of redirections.
+        let (group, leader) = self
+            .out
+            .partition
+            .routes
+            .of(slot)
+            .filter(|_| self.barrier.redirects())?;
+        let leader = leader.filter(|_| group != self.catalog.slots().start)?;
+        Some(Error::new(format!("MOVED {slot} {leader}")))
+    }
+
+    /// Whether a connection has to wait before it forwards another command.
+    pub(super) fn awaits_forwarded(&self, client: &mut Client, placed: Placement) -> bool {
+        if !client.has_ordered() {
+            client.forwarding.bytes = 0;
+        }
+        client.has_remote()
+            || !client.reads.has_room()
+            || client.forwarding.bytes > FORWARD_CLIENT_BYTES
+            || placed == Placement::Shared && client.has_ordered()
+    }
+
+    fn route_elsewhere(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        placed: Placement,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let Request { id, spec, args } = request;
+        if let Some(error) = self.refusal(placed) {
+            return self.refuse(client, error);
+        }
+        if self.awaits_forwarded(client, placed)
+            || spec.group == Group::Scripting
+                && !self.take_census(client, id, Scripts::One(spec, args))
+        {
+            return Flow::Wait;
+        }
+        self.forward(client, request, placed, (spec.writes(), durability));
+        Flow::Continue
+    }
+
+    /// Writes a change of the users or of the cluster-wide settings, in the group that keeps them.
+    pub(super) fn write_shared(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        command: u16,
+        args: Args<'_>,
+    ) {
+        let durability = client.session.durability;
+        match by_id(command).filter(|_| self.out.partition.slots.is_some()) {
+            Some(spec) => self.forward(
+                client,
+                Request { id, spec, args },
+                Placement::Shared,
+                (true, durability),
+            ),
+            None => self.push_write(client, id, command, mutation::MANY, args, durability),
+        }
+    }
+
+    /// Sends a command to the group of its placement, as a write at that durability or as a read.
+    pub(super) fn forward(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        placed: Placement,
+        (writes, durability): (bool, Option<Durability>),
+    ) {
+        let Request { id, spec, args } = request;
+        let level = durability.unwrap_or(self.levels.durability);
+        let mut caller = Caller {
+            read: !writes,
+            ordered: true,
+            ..client.caller(self.core, id, 0)
+        };
+        let mut command = Vec::new();
+        if placed == Placement::Shared || !caller.needs_own_group(spec, args) {
+            if let (Placement::Slot(slot), true) =
+                (placed, spec.group == Group::Scripting || spec.id == EXEC)
+            {
+                self.send_scripts(client, caller, (spec, args), slot);
+            }
+            // Where a script runs is for its log position to say.
+            let slot = placed
+                .slot()
+                .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
+            let head = (spec.id, slot.unwrap_or(mutation::MANY), client.session.db);
+            write_command(client, &self.catalog, &mut command, head, args);
+        }
+        caller.seq = client.await_ordered();
+        if !writes {
+            client.reads.begin();
+        }
+        // The connection takes nothing else until the reply has come.
+        if placed == Placement::Shared || spec.blocks(args) {
+            client.block(0);
+        }
+        client.forwarding.bytes += command.len();
+        self.out.partition.forwards.push(Forward {
+            caller,
+            placement: placed,
+            command,
+            level,
+        });
+    }
+
+    /// Remembers the scripts that `EVAL` brings, so that `EVALSHA` finds them through this node in any group. This
+    /// group is given those that run `elsewhere`.
+    pub(super) fn note_scripts(&mut self, spec: &Spec, args: Args<'_>, elsewhere: bool) {
+        each_script(spec, args, &mut |name, body| {
+            if !matches!(name, "eval" | "eval_ro") {
+                return;
+            }
+            let sha = Sha::of(body);
+            let is_new = self.catalog.script(sha.as_bytes()).is_none()
+                && self.out.partition.note_script(sha, body);
+            if is_new && elsewhere && self.has_room() {
+                self.writes.push(nobodys(self.core), false, |commands| {
+                    mutation::write_slices(commands, KEEP, mutation::MANY, 0, &[body]);
+                });
+            }
+        });
+    }
+
+    /// Sends the bodies of such scripts ahead of a command that names them.
+    fn send_scripts(
+        &mut self,
+        client: &mut Client,
+        caller: Caller,
+        (spec, args): (&Spec, Args<'_>),
+        slot: u16,
+    ) {
+        let partition = &mut self.out.partition;
+        each_script(spec, args, &mut |name, sha| {
+            let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
+            let Some(body) = sha.and_then(|sha| partition.script_to_send(&self.catalog, sha, slot))
+            else {
+                return;
+            };
+            let mut command = Vec::new();
+            mutation::write_slices(&mut command, KEEP, mutation::MANY, 0, &[&body]);
+            partition.forwards.push(Forward {
+                caller: Caller {
+                    seq: client.await_unseen(),
+                    read: false,
+                    ..caller
+                },
+                placement: Placement::Slot(slot),
+                command,
+                level: Durability::Low,
+            });
+        });
+    }
+}
+
+/// Calls `each` with the name and the first argument of a command that runs a script, or of those in a transaction.
+fn each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
+    if spec.id == EXEC {
+        let mut spans = Vec::new();
+        for queued in args.iter_from(2) {
+            if let Some((spec, _, args)) = queued_command(queued, &mut spans) {
+                each_script(spec, args, each);
+            }
+        }
+    } else if spec.group == Group::Scripting && matches!(spec.route, Route::Read | Route::Write) {
+        each(spec.name, args.at(1).unwrap_or_default());
+    }
+}

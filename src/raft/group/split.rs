@@ -1,0 +1,257 @@
+//! A group splits: some of its learners become a group of their own, without a restart. See `lineage.rs` for the log.
+//!
+//! 1. The leader appends the split entry.
+//! 2. A learner that it names accepts nothing after it from the old group.
+//! 3. Once the learner knows the entry to be committed, it *forks*: it hands openraft the fork entry, as if a leader of
+//!    the new group had sent it, and then that leader's transfer to the voter with the lowest id.
+//!
+//! A crash before the fork entry is durable leaves the split entry at the end of the log, and step 3 happens again. A
+//! learner that is late gets both entries from the new group's leader.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+};
+use openraft::{AsyncRuntime, ChangeMembers, EntryPayload};
+
+use crate::raft::lineage::{self, group_of};
+use crate::raft::runtime::Glommio;
+use crate::raft::types::{Entry, LogId, Membership, Node, Types, Vote};
+
+use super::Group;
+use super::membership::{ChangeError, invalid};
+
+/// How long the first candidate of a new group is kept waiting for a voter to fork, and how often that is checked.
+const FORK_WAIT: Duration = Duration::from_millis(200);
+pub(super) const FORK_POLL: Duration = Duration::from_millis(2);
+
+/// A member's state during a split.
+#[derive(Default)]
+pub(super) struct Splitting {
+    /// Every split entry naming this node that its log may hold, with the new group.
+    stops: RefCell<Vec<(LogId, u16)>>,
+    is_forking: Cell<bool>,
+}
+
+impl Group {
+    /// The id of this group; 0 before the first split, and on a node that is no member yet.
+    pub fn id(&self) -> u16 {
+        let metrics = self.raft.metrics();
+        let at = *metrics.borrow_watched().membership_config.log_id();
+        at.map_or(0, |at| group_of(at.leader_id.term))
+    }
+
+    /// Whether node `id` will receive the entries that are appended from now on.
+    pub fn replicates_to(&self, id: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let node = metrics.membership_config.get_node(&id);
+        node.is_some_and(|node| node.leaves_for.is_none())
+    }
+
+    /// Has the learners `ids` leave as the voters of `group`, and resolves once that is committed. Whatever the result,
+    /// [`Group::replicates_to`] reflects it by then.
+    ///
+    /// # Errors
+    /// [`ChangeError::Invalid`] if one is no learner with data, or another split is under way.
+    pub async fn split(&self, ids: &[u64], group: u16) -> Result<(), ChangeError> {
+        let _changing = self.begin_change().await?;
+        let members = self.members_now();
+        if lineage::leaving_group(members.membership()).is_some() {
+            return invalid("another split is in progress");
+        }
+        if group <= self.id() {
+            return invalid(format!("group {group} cannot split from {}", self.id()));
+        }
+        let mut marked = BTreeMap::new();
+        for id in ids {
+            let is_learner = members.voter_ids().all(|voter| voter != *id);
+            let node = members.get_node(id);
+            let Some(node) = node.filter(|node| is_learner && !node.is_witness) else {
+                return invalid(format!("node {id} is not a learner with data"));
+            };
+            let node = Node {
+                leaves_for: Some(group),
+                ..node.clone()
+            };
+            marked.insert(*id, node);
+        }
+        let changed = self.change(ChangeMembers::SetNodes(marked)).await;
+        self.wait_for_membership_metrics().await;
+        changed
+    }
+
+    /// Waits until the metrics show every change of membership that the core was asked for.
+    async fn wait_for_membership_metrics(&self) {
+        let asked = self
+            .raft
+            .with_raft_state(|state| *state.membership_state.effective().log_id());
+        if let Ok(at) = asked.await {
+            let wait = self.raft.wait(Some(self.lease()));
+            let shown = wait.metrics(|now| *now.membership_config.log_id() >= at, "membership");
+            // A later leader may have truncated it.
+            shown.await.ok();
+        }
+    }
+
+    /// Notes a split entry that the log ends with at the start.
+    pub(super) async fn recall_split(&self) {
+        let asked = self.raft.with_raft_state(|state| {
+            let effective = state.membership_state.effective();
+            (*effective.log_id(), effective.membership().clone())
+        });
+        if let Ok((Some(at), membership)) = asked.await
+            && let Some(group) = self.destination(&membership)
+        {
+            self.vote_state.splitting.stops.replace(vec![(at, group)]);
+        }
+    }
+
+    /// The group that this node leaves for according to `membership`.
+    fn destination(&self, membership: &Membership) -> Option<u16> {
+        membership.get_node(self.raft.node_id())?.leaves_for
+    }
+
+    /// Removes what follows a split entry naming this node from an append of the old group. Returns that entry if
+    /// anything was removed.
+    pub(super) fn stop_at_split(&self, request: &mut AppendEntriesRequest<Types>) -> Option<LogId> {
+        let sender = group_of(request.vote.leader_id.term);
+        let mut stops = self.vote_state.splitting.stops.borrow_mut();
+        let follows =
+            |(at, group): &&(LogId, u16)| Some(*at) == request.prev_log_id && *group > sender;
+        let (stop, kept) = match stops.iter().find(follows) {
+            Some((at, _)) => (*at, 0),
+            None => {
+                let names_this = |(place, entry): (usize, &Entry)| match &entry.payload {
+                    EntryPayload::Membership(membership) => {
+                        let group = self.destination(membership)?;
+                        (group > sender).then_some(((entry.log_id, group), place))
+                    }
+                    _ => None,
+                };
+                let (stop, place) = request.entries.iter().enumerate().find_map(names_this)?;
+                if !stops.contains(&stop) {
+                    stops.push(stop);
+                }
+                (stop.0, place + 1)
+            }
+        };
+        request.leader_commit = request.leader_commit.min(Some(stop));
+        let is_cut = request.entries.len() > kept;
+        request.entries.truncate(kept);
+        is_cut.then_some(stop)
+    }
+
+    /// The split entry that names this node, if its log ends with one; the fork entry that follows it.
+    fn pending_fork(&self) -> Option<(LogId, Entry)> {
+        let members = self.members_now();
+        let (split, group) = (
+            (*members.log_id())?,
+            self.destination(members.membership())?,
+        );
+        let fork = Entry {
+            log_id: lineage::fork_id(split, group),
+            payload: EntryPayload::Membership(lineage::fork_membership(members.membership())?),
+        };
+        Some((split, fork))
+    }
+
+    /// Forks if the split entry is known to be committed: openraft says so, or an earlier fork has saved its vote.
+    pub(super) fn fork_when_committed(&self) {
+        let Some((split, fork)) = self.pending_fork() else {
+            return;
+        };
+        let server = self.raft.server_metrics();
+        let committed = *server.borrow_watched().committed_membership_config.log_id();
+        let voted = self.voters.saved_vote().map(|vote| vote.leader_id);
+        let is_due = committed == Some(split) || voted == Some(fork.log_id.leader_id);
+        #[cfg(feature = "sim")]
+        let is_due = is_due || crate::rt::sim::has(crate::rt::sim::Bug::ForkBeforeCommit);
+        if is_due {
+            self.fork(split, fork);
+        }
+    }
+
+    fn fork(&self, split: LogId, fork: Entry) {
+        if self.vote_state.splitting.is_forking.replace(true) {
+            return;
+        }
+        let group = self.clone();
+        drop(Glommio::spawn(async move {
+            group.append_fork(split, fork).await;
+            group.vote_state.splitting.is_forking.set(false);
+        }));
+    }
+
+    /// `None` if the group has stopped, or the new group has a leader already, which sends the entry.
+    async fn append_fork(&self, split: LogId, fork: Entry) -> Option<()> {
+        let EntryPayload::Membership(membership) = &fork.payload else {
+            return None;
+        };
+        let (id, first) = (fork.log_id, membership.voter_ids().min()?);
+        let vote = Vote {
+            leader_id: id.leader_id,
+            committed: true,
+        };
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(split),
+            entries: vec![fork],
+            leader_commit: Some(split),
+        };
+        let answer = self.raft.append_entries(request).await.ok()?;
+        matches!(answer, AppendEntriesResponse::Success).then_some(())?;
+        if first != *self.raft.node_id() || self.vote_state.votes() {
+            let transfer = TransferLeaderRequest::new(vote, first, Some(id));
+            self.raft
+                .handle_transfer_leader(transfer)
+                .await
+                .ok()?
+                .ok()?;
+        }
+        Some(())
+    }
+
+    /// Prepares for the vote request of a candidate whose log ends with a fork entry. Only a node that has forked may
+    /// grant it. Otherwise it would stop listening to the old group, and have nobody to get the split entry from if
+    /// the candidate is lost.
+    ///
+    /// # Errors
+    /// It has not forked in time.
+    pub(super) async fn fork_for(&self, request: &VoteRequest<Types>) -> io::Result<()> {
+        let last = request.last_log_id;
+        let Some(last) = last.filter(|last| lineage::is_fork(last.leader_id.node_id)) else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + FORK_WAIT;
+        let voted = || self.voters.saved_vote().map(|vote| vote.leader_id);
+        while voted() < Some(last.leader_id) {
+            if Instant::now() > deadline {
+                return Err(io::Error::other("this node has not reached the split"));
+            }
+            // The candidate has forked, so the split entry is committed.
+            if let Some((split, fork)) = self.pending_fork().filter(|(_, fork)| fork.log_id == last)
+            {
+                self.fork(split, fork);
+            }
+            Glommio::sleep(FORK_POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Keeps this node's vote from a leader of the group that it has left: that leader would adopt the term.
+///
+/// # Errors
+/// `own` is of a later group than `sender`.
+pub(super) fn hide_later_group(sender: Vote, own: Vote) -> io::Result<()> {
+    match group_of(own.leader_id.term) > group_of(sender.leader_id.term) {
+        true => Err(io::Error::other("this node has left the group in a split")),
+        false => Ok(()),
+    }
+}

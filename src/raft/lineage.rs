@@ -1,0 +1,100 @@
+//! How a log records that its group has split, and which group a term belongs to.
+//!
+//! A split is a membership entry that marks some learners as leaving for a new group. The old group goes on after it.
+//! The new group's log has the same entries up to it, then a *fork entry* that makes those learners its voters.
+//!
+//! Each group has its own range of terms, above that of the group it came from. So every Raft message names its group,
+//! and Raft's own rules make a node that has forked ignore the old group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::codec;
+use super::member::Member;
+use super::types::{LeaderId, LogId, Membership, Node};
+
+/// Terms of one group: thirty years of an election a second.
+const TERMS_PER_GROUP: u64 = 1_000_000_000;
+
+/// Set in the leader id of a fork entry, which no node has written as a leader. Node ids have 53 bits.
+const FORK: u64 = 1 << 62;
+
+/// The group that `term` belongs to.
+pub fn group_of(term: u64) -> u16 {
+    (term / TERMS_PER_GROUP) as u16
+}
+
+/// A term as people see it: without its group.
+pub fn shown_term(term: u64) -> u64 {
+    term % TERMS_PER_GROUP
+}
+
+/// A step of a split, as the state machine meets it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Split {
+    /// The new group.
+    pub group: u16,
+    /// False for the split entry, which both groups apply; true for the fork entry, which only the new one has.
+    pub is_fork: bool,
+    /// The old group, and those who stay in it.
+    pub parent: u16,
+    pub staying: Vec<Member>,
+    pub leaving: Vec<Member>,
+}
+
+impl Split {
+    /// What the membership entry `id` does to a split, if anything.
+    pub(super) fn of(before: (u64, &Membership), id: LogId, after: &Membership) -> Option<Split> {
+        let (term, before) = before;
+        let is_fork = is_fork(id.leader_id.node_id);
+        let marked = match is_fork {
+            true => before,
+            false if leaving_group(before).is_none() => after,
+            false => return None,
+        };
+        let members = |leaves: bool| {
+            let nodes = marked.nodes();
+            let nodes = nodes.filter(|(_, node)| node.leaves_for.is_some() == leaves);
+            nodes.map(|(id, node)| node.member(*id)).collect()
+        };
+        Some(Split {
+            group: leaving_group(marked)?,
+            is_fork,
+            parent: group_of(term),
+            staying: members(false),
+            leaving: members(true),
+        })
+    }
+}
+
+/// Whether the membership of a checkpoint has nodes that leave. No checkpoint may: a node that installed it would
+/// never meet the split entry.
+pub fn is_splitting(kept: &[u8]) -> bool {
+    codec::decode_kept(kept).is_ok_and(|kept| leaving_group(kept.membership()).is_some())
+}
+
+pub(super) fn leaving_group(membership: &Membership) -> Option<u16> {
+    membership.nodes().find_map(|(_, node)| node.leaves_for)
+}
+
+pub(super) fn is_fork(leader: u64) -> bool {
+    leader & FORK != 0
+}
+
+/// The id of the fork entry that follows the split entry `split`. It is the same on every node, and names that entry.
+pub(super) fn fork_id(split: LogId, group: u16) -> LogId {
+    let leader = LeaderId {
+        term: u64::from(group) * TERMS_PER_GROUP + shown_term(split.leader_id.term),
+        node_id: split.leader_id.node_id | FORK,
+    };
+    LogId::new(leader, split.index + 1)
+}
+
+/// The first membership of the group that nodes of `split` leave for.
+pub(super) fn fork_membership(split: &Membership) -> Option<Membership> {
+    let leaving = split.nodes().filter(|(_, node)| node.leaves_for.is_some());
+    let nodes: BTreeMap<u64, Node> = leaving
+        .map(|(id, node)| (*id, Node::from(&node.member(*id))))
+        .collect();
+    let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+    Membership::new(vec![voters], nodes).ok()
+}
