@@ -27,6 +27,7 @@ mod every_command;
 mod expiry;
 mod failure;
 mod flow;
+mod groups;
 #[path = "../history/mod.rs"]
 mod history;
 mod http;

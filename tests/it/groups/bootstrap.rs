@@ -1,0 +1,93 @@
+//! A cluster that starts partitioned, and groups that fail.
+
+use std::collections::BTreeSet;
+
+use super::{await_groups, begin_groups, expect, nodes_of};
+use crate::kit::{Cluster, command, eventually, ok, shown};
+
+#[test]
+fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
+    // One key in each group.
+    const KEYS: [&str; 3] = ["b", "c", "a"];
+    let mut cluster = Cluster::together(9, 1, &[]);
+    let zone_of = |node: usize| format!("zone{}", node / 3);
+    begin_groups(&mut cluster, 3, zone_of);
+    let groups = [0, 5461, 10922].map(|slot| nodes_of(&cluster, slot));
+    for (nodes, key) in groups.iter().zip(KEYS) {
+        let zones: BTreeSet<String> = nodes.iter().map(|node| zone_of(*node)).collect();
+        assert_eq!((nodes.len(), zones.len()), (3, 3), "{groups:?}");
+        assert_eq!(cluster.ask(8, &format!("SET {key} 1")), Some(ok()));
+        assert_eq!(
+            shown(&cluster.ask(nodes[0], "KEYS *").unwrap()),
+            format!("[{key}]")
+        );
+    }
+
+    // The first group loses its quorum: its slots and the shared catalog are down, and nothing else.
+    groups[0][1..].iter().for_each(|node| cluster.kill(*node));
+    let [mut waiting, mut changing, mut serving] = [(); 3].map(|()| cluster.connect(groups[1][0]));
+    eventually("a failed state", || {
+        shown(&serving.ask("CLUSTER INFO")).contains("cluster_slots_fail:5461")
+    });
+    waiting.send(&command(&["INCR", "b"])).unwrap();
+    changing
+        .send(&command(&["ACL", "SETUSER", "late"]))
+        .unwrap();
+    expect(&mut serving, &[("INCR c", ":2"), ("INCR a", ":2")]);
+    expect(&mut cluster.connect(groups[0][0]), &[("INCR a", ":3")]);
+    for connection in [&mut waiting, &mut changing] {
+        assert_eq!(
+            shown(&connection.reply().unwrap()),
+            "-CLUSTERDOWN no leader is known for slots 0-5460"
+        );
+    }
+
+    // A group that is down gets changes of the catalog when it is back. A node without data returns to its group.
+    let peers = cluster.peers(9);
+    let start = |cluster: &mut Cluster, node: usize| {
+        cluster.start(
+            node,
+            &[
+                "--cluster-peers",
+                &peers,
+                "--groups",
+                "3",
+                "--zone",
+                &zone_of(node),
+            ],
+        );
+    };
+    groups[0][1..]
+        .iter()
+        .for_each(|node| start(&mut cluster, *node));
+    groups[2].iter().for_each(|node| cluster.kill(*node));
+    eventually("a change of the catalog", || {
+        serving.ask("ACL SETUSER missed") == ok()
+    });
+    cluster.wipe(groups[2][0]);
+    groups[2].iter().for_each(|node| start(&mut cluster, *node));
+    await_groups(&cluster, 3);
+    assert_eq!(nodes_of(&cluster, 10922), groups[2]);
+    eventually("the user", || {
+        shown(&cluster.ask(groups[2][0], "ACL USERS").unwrap()) == "[default missed]"
+    });
+    expect(
+        &mut cluster.connect(groups[2][0]),
+        &[("GET a", "3"), ("GET b", "1"), ("GET c", "2")],
+    );
+}
+
+#[test]
+fn a_group_is_recovered_without_the_others_noticing() {
+    let mut cluster = Cluster::together(4, 1, &[]);
+    begin_groups(&mut cluster, 2, |_| "one".into());
+    let (first, second) = (nodes_of(&cluster, 0)[0], nodes_of(&cluster, 8192));
+    expect(&mut cluster.connect(first), &[("SET a 1", "OK")]);
+    second.iter().for_each(|node| cluster.kill(*node));
+    let ended = cluster.run_to_end(second[0], &["--cluster-recover", "--yes"]);
+    assert!(ended.status.success(), "{}", ended.output);
+    cluster.start(second[0], &[]);
+    await_groups(&cluster, 2);
+    expect(&mut cluster.connect(first), &[("INCR a", ":2")]);
+    expect(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
+}

@@ -1,0 +1,255 @@
+//! What clients of a partitioned cluster see, through a node of either group.
+
+use super::{HIGH, LOW, begin_groups, expect, nodes_of};
+use crate::kit::{Cluster, Connection, Value, eventually, ok, shown};
+
+/// Two groups of two nodes, and a connection to a follower of each.
+fn two_groups() -> (Cluster, [usize; 2]) {
+    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[1, 4, 2, 3]);
+    begin_groups(&mut cluster, 2, |_| "one".into());
+    let follower = |slot| {
+        let mut nodes = nodes_of(&cluster, slot).into_iter();
+        nodes
+            .find(|node| cluster.field(*node, "raft_role") == "follower")
+            .unwrap()
+    };
+    let followers = [0, 8192].map(follower);
+    (cluster, followers)
+}
+
+fn call(connection: &mut Connection, words: &[&str]) -> String {
+    shown(&connection.call(words).unwrap())
+}
+
+#[test]
+fn any_node_runs_commands_on_one_slot() {
+    let (cluster, followers) = two_groups();
+    for node in 0..4 {
+        let mut connection = cluster.connect(node);
+        for tag in [LOW, HIGH] {
+            let on = |line: &str| line.replace('@', &format!("{tag}{node}"));
+            for (line, expected) in [
+                ("MSET @1 1 @2 2", "OK"),
+                ("MGET @2 @1 @3", "[2 1 nil]"),
+                ("MGET @1 other", "-CROSSSLOT"),
+                ("LPUSH @1 x", "-WRONGTYPE"),
+                ("XADD @s 1-1 f v", "1-1"),
+                ("XREAD STREAMS @s 0", "[["),
+                ("WITH DURABILITY all INCR @1", ":2"),
+                ("WAIT 1 0", ":1"),
+                ("WAITAOF 1 1 0", "[:1 :1]"),
+                ("WATCH @1", "OK"),
+                ("INCR @1", ":3"),
+                ("MULTI", "OK"),
+                ("INCR @1", "QUEUED"),
+                ("EXEC", "nil"),
+                ("MULTI", "OK"),
+                ("INCR @1", "QUEUED"),
+                ("PING", "QUEUED"),
+                ("BLPOP @l 0", "QUEUED"),
+                ("EXEC", "[:4 PONG nil]"),
+                ("MULTI", "OK"),
+                ("INCR @1", "QUEUED"),
+                ("INCR other", "QUEUED"),
+                ("EXEC", "-CROSSSLOT"),
+                ("SELECT 3", "OK"),
+                ("GET @1", "nil"),
+                ("SELECT 0", "OK"),
+                ("SORT @l BY w*", "-CROSSSLOT"),
+            ] {
+                expect(&mut connection, &[(&on(line), expected)]);
+            }
+            let script = "return redis.call('GET', ARGV[1])";
+            assert_eq!(
+                call(&mut connection, &["EVAL", script, "1", tag, &on("@1")]),
+                "4"
+            );
+            let refused = call(&mut connection, &["EVAL", script, "1", tag, "other"]);
+            assert!(refused.contains("outside the slot"), "{refused}");
+        }
+        expect(
+            &mut connection,
+            &[
+                ("SWAPDB 0 1", "-ERR SWAPDB is not allowed"),
+                ("REPLICAOF 127.0.0.1 1", "-ERR REPLICAOF is not allowed"),
+                ("CONFIG SET eventual-databases 1", "-ERR CONFIG SET failed"),
+                ("DBSIZE", &format!(":{}", 3 * (node + 1))),
+            ],
+        );
+    }
+
+    // A long pipeline over both groups is answered in order, with large values too.
+    let mut connection = cluster.connect(followers[0]);
+    let lines = (0..3000).flat_map(|at| {
+        [
+            format!("SET key:{} {at}", at % 7),
+            format!("GET key:{}", at % 7),
+        ]
+    });
+    let replies = connection.pipeline(&lines.collect::<Vec<_>>()).unwrap();
+    assert!(
+        replies
+            .chunks(2)
+            .zip(0..)
+            .all(|(pair, at)| pair[0] == ok() && pair[1].text() == at.to_string())
+    );
+    let large = "x".repeat(20 << 20);
+    assert_eq!(call(&mut connection, &["SET", "a", &large]), "OK");
+    assert!(connection.ask("GET a").text() == large);
+    expect(
+        &mut connection,
+        &[("HELLO 3", "["), ("HSET {a}h f v", ":1")],
+    );
+    assert!(matches!(connection.ask("HGETALL {a}h"), Value::Map(_)));
+
+    let leader = cluster.field(followers[1], "raft_leader_address");
+    let moved = format!("-MOVED 15495 {leader}");
+    expect(
+        &mut connection,
+        &[
+            ("BLPOP {a}l 0", &moved),
+            ("CONFIG SET follower-mode redirect", "OK"),
+        ],
+    );
+    eventually("a redirect", || shown(&connection.ask("STRLEN a")) == moved);
+    expect(
+        &mut connection,
+        &[
+            ("WATCH a", &moved),
+            ("MULTI", "OK"),
+            ("SET a 1", &moved),
+            ("EXEC", "-EXECABORT"),
+        ],
+    );
+    let slots = |node| cluster.ask(node, "CLUSTER SLOTS").unwrap();
+    eventually("all agree on the slots", || {
+        (1..4).all(|node| slots(node) == slots(0))
+    });
+    assert!(
+        shown(&slots(0)).starts_with("[[:0 :8191 ") && shown(&slots(0)).contains("[:8192 :16383 ")
+    );
+    let groups = shown(&connection.ask("RAFT GROUPS"));
+    assert!(
+        groups.contains(&format!(
+            "id :8192 slots [:8192 :16383] state ok leader {leader}"
+        )),
+        "{groups}"
+    );
+}
+
+#[test]
+fn the_catalog_and_channels_are_one_in_all_groups() {
+    const LIBRARY: &str = "#!lua name=lib\nredis.register_function('get', function(keys) return redis.call('GET', keys[1]) end)";
+    let (cluster, followers) = two_groups();
+    for (turn, node) in followers.into_iter().enumerate() {
+        let (mut own, mut other) = (cluster.connect(node), cluster.connect(followers[1 - turn]));
+        expect(&mut own, &[("SET a high", "OK"), ("SET b low", "OK")]);
+        // Cluster clients send it to every group.
+        for connection in [&mut own, &mut other] {
+            assert_eq!(call(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
+            expect(
+                connection,
+                &[("FCALL get 1 a", "high"), ("FCALL get 1 b", "low")],
+            );
+        }
+        let changed = call(&mut own, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
+        assert!(changed.contains("already exists"), "{changed}");
+        expect(
+            &mut own,
+            &[
+                ("FUNCTION DELETE lib", "OK"),
+                ("FCALL get 1 a", "-ERR Function not"),
+                ("FCALL get 1 b", "-ERR Function not"),
+            ],
+        );
+
+        let sha = call(&mut own, &["SCRIPT", "LOAD", "return(KEYS[1])"]);
+        let (on_a, on_b) = (
+            format!("EVALSHA {sha} 1 a"),
+            format!("EVALSHA_RO {sha} 1 b"),
+        );
+        expect(&mut other, &[(&on_a, "a"), (&on_b, "b")]);
+        // A script that `EVAL` has brought is found through the same node in any group.
+        for (first, second) in [("a", "b"), ("b", "a")] {
+            expect(&mut own, &[("SCRIPT FLUSH", "OK")]);
+            expect(&mut other, &[(&on_a, "-NOSCRIPT"), (&on_b, "-NOSCRIPT")]);
+            let lines = [
+                format!("EVAL return(KEYS[1]) 1 {first}"),
+                format!("EVALSHA {sha} 1 {second}"),
+            ];
+            assert_eq!(
+                own.pipeline(&lines)
+                    .unwrap()
+                    .iter()
+                    .map(shown)
+                    .collect::<Vec<_>>(),
+                [first, second]
+            );
+        }
+
+        let (user, samples) = (format!("user{turn}"), (7 + turn).to_string());
+        let lines = [
+            format!("CONFIG SET maxmemory-samples {samples}"),
+            format!("ACL SETUSER {user} on >secret ~a +@all"),
+            format!("AUTH {user} secret"),
+            "GET a".into(),
+            "GET b".into(),
+        ];
+        let replies: Vec<String> = own.pipeline(&lines).unwrap().iter().map(shown).collect();
+        assert_eq!(replies[..4], ["OK", "OK", "OK", "high"]);
+        assert!(replies[4].starts_with("-NOPERM"), "{replies:?}");
+        let denied = call(
+            &mut own,
+            &["EVAL", "return redis.call('GET', '{a}x')", "1", "a"],
+        );
+        assert!(denied.contains("permissions"), "{denied}");
+        for node in 0..4 {
+            eventually("the setting", || {
+                shown(&cluster.ask(node, "CONFIG GET maxmemory-samples").unwrap())
+                    == format!("[maxmemory-samples {samples}]")
+            });
+            eventually("the user", || {
+                shown(&cluster.ask(node, "ACL USERS").unwrap()).contains(&user)
+            });
+        }
+    }
+
+    let mut listeners = [0, 1, 2, 3].map(|node| cluster.connect(node));
+    listeners
+        .iter_mut()
+        .for_each(|one| expect(one, &[("SUBSCRIBE news", "[subscribe")]));
+    for node in 0..4 {
+        let mut connection = cluster.connect(node);
+        expect(
+            &mut connection,
+            &[
+                ("PUBLISH news plain", ":4"),
+                ("PUBSUB NUMSUB news", "[news :4]"),
+            ],
+        );
+        let mut expected = vec!["plain"];
+        for key in ["a", "b"] {
+            assert_eq!(
+                call(
+                    &mut connection,
+                    &[
+                        "EVAL",
+                        "return redis.call('PUBLISH', ARGV[1], KEYS[1])",
+                        "1",
+                        key,
+                        "news"
+                    ]
+                ),
+                ":4"
+            );
+            expected.push(key);
+        }
+        expected.sort_unstable();
+        for listener in &mut listeners {
+            let mut heard = [(); 3].map(|()| listener.reply().unwrap().elements()[2].text());
+            heard.sort_unstable();
+            assert_eq!(heard[..], expected);
+        }
+    }
+    assert!(listeners.iter().all(Connection::is_quiet));
+}

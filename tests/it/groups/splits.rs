@@ -1,0 +1,383 @@
+//! `RAFT SPLIT`.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::{HIGH, LOW, add_learners, await_groups, expect, size, split_line};
+use crate::kit::{Cluster, Entrance, PATIENCE, SMALL, Value, command, eventually, ok, shown};
+
+/// Lists that each writer appends to, in as many slots.
+const LISTS: u64 = 6;
+
+/// The numbers that a writer has appended: acknowledged, and with an unknown outcome.
+#[derive(Default)]
+struct Appended {
+    acknowledged: Vec<u64>,
+    unknown: Vec<u64>,
+    errors: Vec<String>,
+}
+
+#[derive(Default)]
+struct Load {
+    rounds: AtomicU64,
+    is_over: AtomicBool,
+}
+
+/// Ends the load also when the test fails.
+struct Ending<'l>(&'l Load);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Ordering::SeqCst);
+    }
+}
+
+fn list(writer: usize, number: u64) -> String {
+    format!("list:{writer}:{}", number % LISTS)
+}
+
+impl Load {
+    /// Appends rising numbers in pipelines, each followed by a read that has to see it.
+    fn write(&self, entrance: &Entrance, writer: usize) -> Appended {
+        let (mut appended, mut connection, mut next) = (Appended::default(), None, 0);
+        while !self.is_over.load(Ordering::SeqCst) {
+            connection = connection.or_else(|| entrance.open(PATIENCE).ok());
+            let Some(open) = &mut connection else {
+                std::thread::sleep(Duration::from_millis(20));
+                continue;
+            };
+            let numbers = next..next + 2 * LISTS;
+            next = numbers.end;
+            let lines = numbers.clone().flat_map(|number| {
+                let key = list(writer, number);
+                [format!("RPUSH {key} {number}"), format!("LINDEX {key} -1")]
+            });
+            let Ok(replies) = open.pipeline(&lines.collect::<Vec<_>>()) else {
+                appended.unknown.extend(numbers);
+                connection = None;
+                continue;
+            };
+            for (number, pair) in numbers.zip(replies.chunks(2)) {
+                match pair {
+                    [Value::Int(_), read] => {
+                        appended.acknowledged.push(number);
+                        assert!(
+                            read.is_error("") || read.text() == number.to_string(),
+                            "{number}: {read:?}"
+                        );
+                    }
+                    [error, _] if error.is_error("UNCERTAIN") => appended.unknown.push(number),
+                    _ => {}
+                }
+                appended
+                    .errors
+                    .extend(pair.iter().filter(|one| one.is_error("")).map(shown));
+            }
+            self.rounds.fetch_add(1, Ordering::SeqCst);
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        appended
+    }
+
+    fn await_rounds(&self) {
+        let wanted = self.rounds.load(Ordering::SeqCst) + 20;
+        eventually("more writes", || {
+            self.rounds.load(Ordering::SeqCst) >= wanted
+        });
+    }
+}
+
+/// Runs `act` with a writer on every node, then reads back what each has appended. Returns the errors that they saw.
+fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster, &Load)) -> Vec<String> {
+    let load = &Load::default();
+    let all: Vec<Appended> = std::thread::scope(|scope| {
+        let ending = Ending(load);
+        let entrances = (0..cluster.count()).map(|node| (node, cluster.entrance(node)));
+        let writers: Vec<_> = entrances
+            .map(|(node, entrance)| scope.spawn(move || load.write(&entrance, node)))
+            .collect();
+        load.await_rounds();
+        act(cluster, load);
+        load.await_rounds();
+        drop(ending);
+        writers.into_iter().map(|one| one.join().unwrap()).collect()
+    });
+    for (writer, appended) in all.iter().enumerate() {
+        let mut connection = cluster.connect((writer + 1) % cluster.count());
+        let mut found = Vec::new();
+        for number in 0..LISTS {
+            let reply = connection.ask(&format!("LRANGE {} 0 -1", list(writer, number)));
+            let numbers: Vec<u64> = reply
+                .elements()
+                .iter()
+                .map(|one| one.text().parse().unwrap())
+                .collect();
+            let certain = numbers.iter().filter(|one| !appended.unknown.contains(one));
+            assert!(certain.clone().is_sorted(), "writer {writer}: {numbers:?}");
+            found.extend(numbers);
+        }
+        found.sort_unstable();
+        assert!(
+            found.windows(2).all(|pair| pair[0] != pair[1]),
+            "writer {writer}: applied twice"
+        );
+        found.retain(|one| !appended.unknown.contains(one));
+        assert_eq!(found, appended.acknowledged, "writer {writer}");
+    }
+    all.into_iter().flat_map(|one| one.errors).collect()
+}
+
+#[test]
+fn plain_clients_run_through_two_splits_without_an_error() {
+    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[4, 1, 2, 3, 1]);
+    cluster.begin(2);
+    add_learners(&mut cluster, 2..5);
+    cluster
+        .connect(0)
+        .ask(&format!("RAFT REMOVEPEER {}", cluster.address(4)));
+    cluster.kill(4);
+    cluster.wipe(4);
+    let errors = under_load(&mut cluster, |cluster, load| {
+        assert_eq!(cluster.connect(3).ask(&split_line(cluster, 2..4, "")), ok());
+        load.await_rounds();
+        cluster.start(4, &["--join", &cluster.address(2), "--join-as", "learner"]);
+        cluster.await_some("a learner", |one| {
+            (one.field(4, "raft_has_quorum") == "1").then_some(())
+        });
+        assert_eq!(cluster.connect(2).ask(&split_line(cluster, 4..5, "")), ok());
+        await_groups(cluster, 3);
+    });
+    assert_eq!(errors, Vec::<String>::new());
+    let sizes = [0, 2, 4].map(|node| size(&cluster, node));
+    assert_eq!(sizes.iter().sum::<i64>(), 5 * LISTS as i64 + 1, "{sizes:?}");
+    assert!(sizes.iter().all(|size| *size > 0), "{sizes:?}");
+}
+
+#[test]
+fn three_nodes_become_six_with_kills() {
+    let mut cluster = Cluster::together(6, 1, &SMALL).with_cores(&[1, 2, 1, 1, 1, 2]);
+    cluster.begin(3);
+    add_learners(&mut cluster, 3..6);
+    under_load(&mut cluster, |cluster, load| {
+        let (line, leader) = (split_line(cluster, 3..6, "SLOT 8192"), cluster.leader());
+        // The leader and a learner die as soon as one node has applied the split.
+        let mut asking = cluster.connect(leader);
+        asking
+            .send(&command(&line.split(' ').collect::<Vec<_>>()))
+            .unwrap();
+        let mut watching = cluster.connect(leader);
+        let begun = std::time::Instant::now();
+        while !watching
+            .ask("INFO cluster")
+            .text()
+            .contains("cluster_groups:2")
+        {
+            assert!(begun.elapsed() < PATIENCE, "{:?}", asking.reply());
+        }
+        for victims in [vec![leader, 3], vec![4, 5], (0..6).collect()] {
+            victims.iter().for_each(|node| cluster.kill(*node));
+            victims.iter().for_each(|node| cluster.start(*node, &[]));
+            load.await_rounds();
+        }
+        await_groups(cluster, 2);
+    });
+    for node in 0..6 {
+        let slots = if node < 3 { "0-8191" } else { "8192-16383" };
+        assert_eq!(cluster.info(node, "cluster", "cluster_group_slots"), slots);
+        assert_eq!(cluster.field(node, "raft_voters").split(',').count(), 3);
+        assert_eq!(cluster.field(node, "raft_learners"), "");
+        assert_eq!(
+            cluster.ask(node, "DEBUG DIGEST"),
+            cluster.ask(node / 3 * 3, "DEBUG DIGEST")
+        );
+    }
+    assert_eq!(size(&cluster, 0) + size(&cluster, 3), 6 * LISTS as i64 + 1);
+}
+
+#[test]
+fn a_split_is_refused_with_its_reason_until_it_is_safe() {
+    let mut cluster = Cluster::together(2, 2, &[]);
+    cluster.begin(1);
+    add_learners(&mut cluster, 1..2);
+    let (mut first, mut learner) = (cluster.connect(0), cluster.connect(1));
+    let (split, forced) = (
+        split_line(&cluster, 1..2, ""),
+        split_line(&cluster, 1..2, "SLOT 8192 FORCE"),
+    );
+    expect(
+        &mut first,
+        &[
+            ("RAFT SPLIT FORCE", "-ERR syntax error"),
+            ("RAFT SPLIT 127.0.0.1:1", "-ERR 127.0.0.1:1 is not a member"),
+            (
+                &split_line(&cluster, 0..1, ""),
+                &format!("-ERR {} is a voter", cluster.address(0)),
+            ),
+            (
+                &format!("{split} {}", cluster.address(1)),
+                "-ERR a node is named twice",
+            ),
+            (
+                &format!("{split} SLOT 0"),
+                "-ERR SLOT must be from 1 to 16383",
+            ),
+            (
+                &format!("{split} SLOT 16384"),
+                "-ERR Invalid or out of range slot",
+            ),
+            ("CONFIG SET eventual-databases 3", "OK"),
+            (&forced, "-ERR a cluster with eventual databases"),
+        ],
+    );
+    assert_eq!(
+        first
+            .call(&["CONFIG", "SET", "eventual-databases", ""])
+            .unwrap(),
+        ok()
+    );
+
+    expect(
+        &mut learner,
+        &[
+            ("MSET {b}1 1 {b}2 2", "OK"),
+            ("MSET a 1 b 2", "OK"),
+            ("MULTI", "OK"),
+            ("GET a", "QUEUED"),
+            ("GET b", "QUEUED"),
+            ("EXEC", "[1 2]"),
+        ],
+    );
+    learner
+        .call(&["EVAL", "return redis.call('GET', 'b')", "1", "a"])
+        .unwrap();
+    let counted = ["calls", "commands"]
+        .map(|name| cluster.info(1, "cluster", &format!("cluster_crossslot_{name}")));
+    assert_eq!(counted, ["3", "script,exec,mset"]);
+    let refusal = shown(&first.ask(&split));
+    assert!(
+        refusal.contains("(script, exec, mset): add FORCE"),
+        "{refusal}"
+    );
+
+    cluster.pause(1);
+    expect(
+        &mut first,
+        &[(
+            &forced,
+            &format!("-TRYAGAIN {} does not answer", cluster.address(1)),
+        )],
+    );
+    cluster.resume(1);
+
+    // What is under way at the split: a transaction's watched key, blocked clients, and cached reads.
+    let [mut watching, mut low, mut high, mut caching] = [(); 4].map(|()| cluster.connect(0));
+    expect(&mut watching, &[("WATCH a", "OK")]);
+    expect(
+        &mut caching,
+        &[
+            ("HELLO 3", "["),
+            ("CLIENT TRACKING ON", "OK"),
+            ("GET a", "1"),
+        ],
+    );
+    low.send(&command(&["BLPOP", LOW, "0"])).unwrap();
+    high.send(&command(&["BLPOP", HIGH, "0"])).unwrap();
+    cluster.await_some("two wait", |one| {
+        (one.info(0, "clients", "blocked_clients") == "2").then_some(())
+    });
+    assert_eq!(first.ask(&forced), ok());
+    let moved = format!("-MOVED 15495 {}", cluster.address(1));
+    assert_eq!(shown(&high.reply().unwrap()), moved);
+    assert_eq!(shown(&caching.reply().unwrap()), ">[invalidate nil]");
+    eventually("a redirect", || caching.ask("GET a").is_error("MOVED"));
+    expect(
+        &mut watching,
+        &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "[:2]")],
+    );
+    expect(
+        &mut learner,
+        &[("KEYS ?", "[a]"), (&format!("RPUSH {LOW} x"), ":1")],
+    );
+    assert_eq!(shown(&low.reply().unwrap()), "[{b} x]");
+    expect(
+        &mut first,
+        &[(
+            &forced,
+            &format!("-ERR {} belongs to group 8192", cluster.address(1)),
+        )],
+    );
+}
+
+#[test]
+fn two_groups_hold_more_than_one_node_can() {
+    const VALUE_BYTES: usize = 32 << 10;
+    let mut cluster = Cluster::together(2, 1, &["--maxmemory", "48mb"]);
+    cluster.begin(1);
+    add_learners(&mut cluster, 1..2);
+    let mut connection = cluster.connect(0);
+    let value = |key: usize| format!("{key:>VALUE_BYTES$}");
+    let mut keys = 0;
+    let mut fill = |connection: &mut crate::kit::Connection, most: usize| {
+        while keys < most {
+            match connection
+                .call(&["SET", &format!("key:{keys}"), &value(keys)])
+                .unwrap()
+            {
+                error if error.is_error("OOM") => break,
+                reply => assert_eq!(reply, ok()),
+            }
+            keys += 1;
+        }
+        keys
+    };
+    let alone = fill(&mut connection, usize::MAX);
+    eventually("the advice", || cluster.said(0).contains("RAFT SPLIT"));
+    assert_eq!(connection.ask(&split_line(&cluster, 1..2, "")), ok());
+    await_groups(&cluster, 2);
+    let halves = [0, 1].map(|node| size(&cluster, node));
+    assert!(halves[0].abs_diff(halves[1]) <= 4, "{halves:?}");
+    let wanted = (48 << 20) / VALUE_BYTES + 1;
+    assert!(alone < wanted);
+    eventually("room for more", || fill(&mut connection, wanted) == wanted);
+    // A full group refuses forwarded writes too, and only its own.
+    for at in 0.. {
+        let reply = connection.call(&["SET", &format!("{HIGH}{at}"), &value(at)]);
+        if reply.unwrap().is_error("OOM") {
+            break;
+        }
+    }
+    expect(&mut connection, &[("CONFIG SET maxmemory 36mb", "OK")]);
+    eventually("a full group", || {
+        connection.ask("SET a 1 XX").is_error("OOM")
+    });
+    expect(
+        &mut connection,
+        &[
+            ("MULTI", "OK"),
+            ("SET a 1", "QUEUED"),
+            ("EXEC", "-EXECABORT"),
+            ("DEL a", ":0"),
+        ],
+    );
+    let mut other = cluster.connect(1);
+    expect(
+        &mut other,
+        &[("SET b 1", "OK"), ("CONFIG SET maxmemory 64mb", "OK")],
+    );
+    // The dropped keys stay dropped, also in an incremental checkpoint.
+    let sizes = [0, 1].map(|node| size(&cluster, node));
+    for node in 0..2 {
+        assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+        cluster.kill(node);
+        cluster.start(node, &[]);
+    }
+    await_groups(&cluster, 2);
+    assert_eq!([0, 1].map(|node| size(&cluster, node)), sizes);
+    let mut connection = cluster.connect(1);
+    for key in 0..wanted {
+        assert!(
+            connection.ask(&format!("GET key:{key}")).text() == value(key),
+            "{key}"
+        );
+    }
+}
