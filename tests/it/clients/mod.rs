@@ -8,6 +8,7 @@ mod cluster;
 mod command_line;
 mod redis_rs;
 mod secured;
+pub mod split;
 mod users;
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,95 @@
+//! Cluster clients and BullMQ keep writing while three nodes become two groups of three.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::kit::{Cluster, Script, ok};
+
+use super::{program, python, root};
+
+/// BullMQ's prefix. Its slot, 12182, goes to the new group.
+const PREFIX: &str = "{foo}";
+
+/// How long the clients go on after the split.
+const AFTERWARDS: Duration = Duration::from_secs(2);
+
+/// Starts the nodes from `first` on as learners of node 0's group.
+pub fn join_learners(cluster: &mut Cluster, first: usize) {
+    let seed = cluster.address(0);
+    for node in first..cluster.count() {
+        cluster.start(node, &["--join", &seed, "--join-as", "learner"]);
+    }
+}
+
+/// Gives the upper half of the slots to those learners, and waits until every node knows both groups.
+pub fn split(cluster: &Cluster, first: usize) {
+    let learners: Vec<String> = (first..cluster.count())
+        .map(|node| cluster.address(node))
+        .collect();
+    let command = format!("RAFT SPLIT {} SLOT 8192", learners.join(" "));
+    cluster.await_some("the split", |cluster| {
+        let reply = cluster.ask(cluster.leader(), &command);
+        if reply != Some(ok()) {
+            eprintln!("{command}: {reply:?}");
+            std::thread::sleep(Duration::from_millis(250));
+        }
+        (reply == Some(ok()) || cluster.info(0, "cluster", "cluster_groups") == "2").then_some(())
+    });
+    await_groups(cluster, 2);
+}
+
+/// Waits until every node knows `count` groups that serve all slots.
+pub fn await_groups(cluster: &Cluster, count: usize) {
+    let size = format!("cluster_size:{count}\r");
+    for node in 0..cluster.count() {
+        cluster.await_some("all groups serve", |cluster| {
+            let info = cluster.ask(node, "CLUSTER INFO")?;
+            let info = (!info.is_error("")).then(|| info.text())?;
+            (info.contains("cluster_state:ok") && info.contains(&size)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn cluster_clients_and_bullmq_run_through_a_split() {
+    let mut cluster = Cluster::together(6, 1, &["--follower-mode", "redirect"]);
+    cluster.begin(3);
+    join_learners(&mut cluster, 3);
+    let address = cluster.address(0);
+    let start = |(interpreter, script): (&Path, &str)| {
+        let mut command = program(interpreter);
+        command.arg(root().join("tests/it").join(script));
+        cluster.beside(0, command.args([&address, PREFIX]));
+        Script::start(command)
+    };
+    let mut scripts = [
+        (python().as_path(), "clients/split_writers.py"),
+        (Path::new("node"), "clients/split_writers.js"),
+        (Path::new("node"), "apps/bullmq_split.js"),
+    ]
+    .map(start);
+    for script in &mut scripts {
+        assert_eq!(script.line(), "running");
+    }
+    split(&cluster, 3);
+    std::thread::sleep(AFTERWARDS);
+    for script in &mut scripts {
+        script.tell("stop");
+    }
+    for script in &mut scripts {
+        assert_eq!(script.line(), "all well");
+    }
+
+    let mut check = program(Path::new("redis-cli"));
+    cluster.beside(0, check.args(["--cluster", "check", &address]));
+    let output = check.output().expect("coreutils' timeout runs");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{said}");
+    for line in [
+        "keys in 2 masters.",
+        "[OK] All nodes agree about slots configuration.",
+        "[OK] All 16384 slots covered.",
+    ] {
+        assert!(said.contains(line), "{said}");
+    }
+}
