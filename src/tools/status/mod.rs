@@ -2,7 +2,9 @@
 //!
 //! It asks the named node, then all other members at once (`probe.rs`): only the leader knows the lag, and only the
 //! node that made a backup may know of it. `report.rs` judges the answers, and `render.rs` prints the result.
+//! `groups.rs` does the same for the other groups of a partitioned cluster.
 
+mod groups;
 mod probe;
 mod render;
 mod report;
@@ -22,7 +24,8 @@ pub const TOOL: Tool = Tool {
     summary: "Show a cluster's members, leader, lag and last backup",
     details: "\
 Shows a cluster's members, leader, replication lag and last scheduled backup. It asks SERVER, then the other
-members with the same credentials. The user needs +info +raft|peers.",
+members with the same credentials. The user needs +info +raft|peers, and in a partitioned cluster
++raft|groups: there it shows every group.",
     define: |command| {
         let timeout = "How long to wait for SERVER, and then for the others [default: 3]";
         let lag = "A member that lags by more log entries is a problem [default: 10000]";
@@ -43,7 +46,7 @@ Exit status:
   1  error: wrong arguments or credentials, or not a quorate server
   2  unreachable: SERVER does not answer
   3  degraded: the cluster takes writes, but has a problem
-  4  unavailable: the cluster takes no writes";
+  4  unavailable: the cluster, or one of its groups, takes no writes";
 
 const TIMEOUT_DEFAULT_S: f64 = 3.0;
 const TIMEOUT_MAX_S: f64 = 3600.0;
@@ -56,7 +59,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let lag_max = arguments.number("--max-lag")?.unwrap_or(LAG_DEFAULT_MAX);
     let server = arguments.endpoint(&arguments.words[0])?;
     let report = match probe::ask_cluster(&server, timeout) {
-        Ok(answers) => Report::of(&answers, lag_max),
+        Ok(answers) => groups::report(&server, &answers, timeout, lag_max),
         Err(silence) => Report::without_answer(silence),
     };
     if arguments.has("--json") {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::address::NodeAddress;
 use crate::resp_client::{Endpoint, Info, Reply};
+use crate::slot::{SLOTS, SlotRange};
 use crate::tools::output::redacted;
 
 /// A cluster has fewer members. This bounds the threads, whatever a server claims.
@@ -21,6 +22,8 @@ pub struct Answer {
     pub info: Info,
     /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
     pub down: Option<Vec<String>>,
+    /// The addresses of each group's members, by its id. Only from the named node, and if its user may ask.
+    pub group_members: BTreeMap<String, Vec<String>>,
 }
 
 /// Why a node gave no [`Answer`]. Each text names the node.
@@ -41,7 +44,7 @@ pub struct Answers {
     pub nodes: BTreeMap<String, Result<Answer, Silence>>,
 }
 
-/// A `raft_memberN` field of `INFO`.
+/// A `raft_memberN` or `cluster_groupN` field of `INFO`.
 #[derive(Clone, Copy)]
 pub struct MemberLine<'a>(&'a str);
 
@@ -60,6 +63,26 @@ impl<'a> MemberLine<'a> {
 }
 
 impl Answer {
+    pub fn of(info: Info) -> Answer {
+        Answer {
+            info,
+            down: None,
+            group_members: BTreeMap::new(),
+        }
+    }
+
+    pub fn is_partitioned(&self) -> bool {
+        let slots = self.info.field("cluster_group_slots");
+        slots.is_some_and(|slots| slots != SlotRange::ALL.to_string())
+            || self.number("cluster_groups") > Some(1)
+            || self.info.text("cluster_forming") == "1"
+    }
+
+    pub fn groups(&self) -> impl Iterator<Item = MemberLine<'_>> {
+        let line = |at| self.info.field(&format!("cluster_group{at}"));
+        (0..SLOTS).map_while(line).map(MemberLine)
+    }
+
     pub fn id(&self) -> &str {
         self.info.text("raft_node_id")
     }
@@ -92,6 +115,11 @@ impl Silence {
 /// Why `server` gave no answer.
 pub fn ask_cluster(server: &Endpoint, timeout: Duration) -> Result<Answers, Silence> {
     let first = ask_all(std::slice::from_ref(server), timeout, false).remove(0)?;
+    Ok(ask_members(server, first, timeout))
+}
+
+/// Asks the other members that `first` names, with the credentials of `server`.
+pub fn ask_members(server: &Endpoint, first: Answer, timeout: Duration) -> Answers {
     let asked = first.id().to_string();
     let (mut ids, mut endpoints) = (Vec::new(), Vec::new());
     for member in first.members().filter(|member| member.get("id") != asked) {
@@ -117,12 +145,12 @@ pub fn ask_cluster(server: &Endpoint, timeout: Duration) -> Result<Answers, Sile
         nodes.insert(id, answer);
     }
     nodes.insert(asked.clone(), Ok(first));
-    Ok(Answers { asked, nodes })
+    Answers { asked, nodes }
 }
 
 /// Asks each on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
 /// timeout restarts with every byte.
-fn ask_all(
+pub fn ask_all(
     endpoints: &[Endpoint],
     timeout: Duration,
     are_members: bool,
@@ -185,12 +213,26 @@ fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer
         let why = format!("not a quorate server{product}");
         return Err(Silence::Refused(named(&why)));
     }
-    let mut answer = Answer { info, down: None };
+    let mut answer = Answer::of(info);
     if !answer.leads() && answer.info.text("raft_has_quorum") == "1" {
         let peers = remote.call(&["RAFT", "PEERS"]).map_err(broken)?.ok();
         answer.down = peers.ok().map(|peers| unreachable_ids(&peers));
     }
+    if !is_member && answer.is_partitioned() {
+        let groups = remote.call(&["RAFT", "GROUPS"]).map_err(broken)?.ok();
+        let groups = groups.iter().flat_map(Reply::items);
+        answer.group_members = groups.filter_map(members_of).collect();
+    }
     Ok(answer)
+}
+
+fn members_of(group: &Reply) -> Option<(String, Vec<String>)> {
+    let Reply::Int(id) = group.field("id")? else {
+        return None;
+    };
+    let members = group.field("members")?.items().iter().take(MEMBERS_MAX);
+    let address = |member: &Reply| member.as_str().map(String::from);
+    Some((id.to_string(), members.filter_map(address).collect()))
 }
 
 fn unreachable_ids(peers: &Reply) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::groups::Group;
 use super::report::{Backup, Health, Member, Report};
 
 const HEADINGS: [&str; 8] = [
@@ -39,7 +40,7 @@ pub fn json(report: &Report) -> Value {
             "failing": backup.is_failing,
         })
     };
-    json!({
+    let mut object = json!({
         "health": name(report.health),
         "problems": report.problems,
         "notes": report.notes,
@@ -49,18 +50,37 @@ pub fn json(report: &Report) -> Value {
         "leader": report.leader,
         "members": report.members.iter().map(member).collect::<Vec<_>>(),
         "backup": report.backup.as_ref().map(backup),
-    })
+    });
+    if !report.groups.is_empty() {
+        object["groups"] = report.groups.iter().map(group_json).collect();
+    }
+    object
+}
+
+fn group_json(group: &Group) -> Value {
+    let mut object = json(&group.report);
+    object["id"] = group.slots[0].into();
+    object["slots"] = json!(group.slots);
+    object["keys"] = group.keys.into();
+    object["bytes"] = group.bytes.into();
+    object
 }
 
 pub fn text(report: &Report) -> String {
     let mut out = format!("health:  {}\n", name(report.health));
-    if !report.members.is_empty() {
-        let leader = report.leader.as_deref().unwrap_or("none");
-        let (term, committed) = (number(report.term), number(report.committed_index));
-        out += &format!("leader:  {leader} (term {term}, committed index {committed})\n");
-        out += &format!("backup:  {}\n\n", backup(report.backup.as_ref()));
-        out += &table(&report.members);
-        out += "\n";
+    match report.groups.len() {
+        0 => out += &members(report),
+        count => out += &format!("groups:  {count}\n\n"),
+    }
+    for group in &report.groups {
+        let ([first, last], health) = (group.slots, name(group.report.health));
+        let (keys, bytes) = (number(group.keys), number(group.bytes));
+        out += &format!("group:   {first} ({health})\n");
+        out += &format!("slots:   {first}-{last}, {keys} keys, {bytes} bytes\n");
+        out += &members(&group.report);
+        if group.report.members.is_empty() {
+            out += "\n";
+        }
     }
     for problem in &report.problems {
         out += &format!("problem: {problem}\n");
@@ -69,6 +89,18 @@ pub fn text(report: &Report) -> String {
         out += &format!("note:    {note}\n");
     }
     out
+}
+
+fn members(report: &Report) -> String {
+    if report.members.is_empty() {
+        return String::new();
+    }
+    let leader = report.leader.as_deref().unwrap_or("none");
+    let (term, committed) = (number(report.term), number(report.committed_index));
+    let (backup, table) = (backup(report.backup.as_ref()), table(&report.members));
+    format!(
+        "leader:  {leader} (term {term}, committed index {committed})\nbackup:  {backup}\n\n{table}\n"
+    )
 }
 
 fn number(value: Option<u64>) -> String {

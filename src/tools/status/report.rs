@@ -1,9 +1,10 @@
 //! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
 
+use super::groups::Group;
 use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
 
 /// The verdict. Its number is the exit status.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Health {
     #[default]
     Healthy = 0,
@@ -28,6 +29,9 @@ pub struct Report {
     pub members: Vec<Member>,
     /// `None` if no node that answered has `backup-dir`.
     pub backup: Option<Backup>,
+    /// Empty unless the cluster is partitioned. Then the health and the messages cover all groups, and the rest is of
+    /// the named node's.
+    pub groups: Vec<Group>,
 }
 
 pub struct Member {
@@ -216,7 +220,7 @@ mod tests {
              raft_member1:id=2,address=b:1,role=follower,reachable=1,matched_index=90,zone=\n\
              raft_member2:id=3,address=c:1,role=witness,reachable=1,matched_index=100,zone="
         ));
-        Answer { info, down: None }
+        Answer::of(info)
     }
 
     /// The first node is the one that was asked.

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{Outcome, command, finish, quorate};
+use crate::clients::split::await_groups;
 use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
 
 /// The name of an earlier backup.
@@ -172,4 +173,47 @@ fn servers_that_are_absent_silent_or_redis() {
     let redis = Redis::start();
     let line = format!("status 127.0.0.1:{} --timeout 30", redis.port());
     quorate(&line).expect(1, "not a quorate server, but Redis");
+}
+
+#[test]
+fn every_group_of_a_partitioned_cluster_counts() {
+    let mut cluster = Cluster::together(4, 1, &["--groups", "2"]);
+    let peers = cluster.peers(4);
+    for node in 0..4 {
+        cluster.start(node, &["--cluster-peers", &peers, "--expect", "4"]);
+    }
+    await_groups(&cluster, 2);
+    assert_eq!(cluster.ask(0, "SET foo 1"), Some(ok()));
+    let group_of = |node: usize| cluster.info(node, "cluster", "cluster_group");
+    let (first, second): (Vec<usize>, _) = (0..4).partition(|node| group_of(*node) == "0");
+    let report = await_report(&cluster, first[0], 0, |report| {
+        report["groups"][1]["keys"] == 1
+    });
+    let groups = report["groups"].as_array().unwrap();
+    let slots: Vec<&Value> = groups.iter().map(|group| &group["slots"]).collect();
+    assert_eq!(json!(slots), json!([[0, 8191], [8192, 16383]]));
+    assert_eq!(report["leader"], groups[0]["leader"]);
+    for node in &second {
+        assert_eq!(member(&groups[1], &cluster, *node)["reachable"], true);
+    }
+    let text = through(&cluster, second[0], "").out;
+    assert!(text.contains("\nslots:   8192-16383, 1 keys, "), "{text}");
+    assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
+
+    // Without a quorum, and then without anybody to ask.
+    for (node, members) in second.into_iter().zip([2, 0]) {
+        cluster.kill(node);
+        let report = await_report(&cluster, first[0], 4, |_| true);
+        assert_eq!(report["groups"][0]["health"], "healthy");
+        assert_eq!(
+            report["groups"][1]["members"].as_array().unwrap().len(),
+            members
+        );
+        assert!(
+            report["problems"][0]
+                .as_str()
+                .unwrap()
+                .starts_with("group 8192: ")
+        );
+    }
 }
