@@ -7,11 +7,10 @@ use std::fmt::{Display, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use crate::slot::SLOTS;
+
 use super::histogram::Histogram;
 use super::snapshot::{Fields, Snapshot};
-
-/// Slots of Redis Cluster, all of which one leader has.
-const SLOTS: u32 = 16_384;
 
 /// Upper bounds of the histograms' buckets, as powers of two of nanoseconds: 1 us, 4 us, .. 17 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 10..=34;
@@ -65,10 +64,10 @@ const PLAIN: &[Plain] = &[
     ("aof_last_write_status", GAUGE, "Whether the log is writable.", |one| flag(one.persistence.log_failure.is_none())),
     ("aof_current_size_bytes", GAUGE, "Bytes of the log on disk.", |one| one.persistence.log_bytes as f64),
     ("cluster_enabled", GAUGE, "Whether followers redirect clients with MOVED.", |one| flag(one.server.redirects)),
-    ("cluster_state", GAUGE, "Whether the cluster has a quorum and accepts writes.", |one| flag(one.has_quorum)),
-    ("cluster_slots_assigned", GAUGE, "Assigned slots; the leader owns all.", |_| f64::from(SLOTS)),
-    ("cluster_slots_ok", GAUGE, "Slots that are served.", |one| flag(one.has_quorum) * f64::from(SLOTS)),
-    ("cluster_slots_fail", GAUGE, "Slots that are not served.", |one| flag(!one.has_quorum) * f64::from(SLOTS)),
+    ("cluster_state", GAUGE, "Whether every group has a quorum and accepts writes.", |one| flag(slots_served(one) == SLOTS as f64 && number(&one.cluster, "cluster_forming") == 0.0)),
+    ("cluster_slots_assigned", GAUGE, "Assigned slots; always all.", |_| SLOTS as f64),
+    ("cluster_slots_ok", GAUGE, "Slots that are served.", slots_served),
+    ("cluster_slots_fail", GAUGE, "Slots that are not served.", |one| SLOTS as f64 - slots_served(one)),
     ("cluster_slots_pfail", GAUGE, "Slots in PFAIL state; always 0.", |_| 0.0),
 ];
 
@@ -113,6 +112,42 @@ fn number(fields: &Fields, name: &str) -> f64 {
     text(fields, name).parse().unwrap_or(0.0)
 }
 
+/// The fields of a line like `a=1,b=2`.
+fn pairs(line: &str) -> Fields {
+    let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
+    Fields::from_iter(pairs.map(|(name, value)| (name.into(), value.into())))
+}
+
+/// The `cluster_groupN` lines.
+fn group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
+    let is_one = |name: &str| {
+        let number = name.strip_prefix("cluster_group");
+        number.is_some_and(|number| number.parse::<u16>().is_ok())
+    };
+    let lines = cluster.iter().filter(move |(name, _)| is_one(name));
+    lines.map(|(_, line)| pairs(line))
+}
+
+fn slots_of(group: &Fields) -> f64 {
+    let (first, last) = text(group, "slots").split_once('-').unwrap_or_default();
+    match (first.parse::<f64>(), last.parse::<f64>()) {
+        (Ok(first), Ok(last)) => last - first + 1.0,
+        _ => 0.0,
+    }
+}
+
+fn has_leader(group: &Fields) -> f64 {
+    flag(text(group, "state") == "ok")
+}
+
+fn slots_served(snapshot: &Snapshot) -> f64 {
+    if !snapshot.server.is_partitioned {
+        return flag(snapshot.has_quorum) * SLOTS as f64;
+    }
+    let served = |sum: f64, group: Fields| sum + has_leader(&group) * slots_of(&group);
+    group_lines(&snapshot.cluster).fold(0.0, served)
+}
+
 /// Everything that is known of a node, in Prometheus' text format.
 pub fn exposition(snapshot: &Snapshot) -> String {
     let mut page = Page(String::new());
@@ -126,6 +161,7 @@ pub fn exposition(snapshot: &Snapshot) -> String {
     instance(&mut page, snapshot);
     source(&mut page, &snapshot.replication);
     members(&mut page, &snapshot.raft);
+    groups(&mut page, &snapshot.cluster);
     disk(&mut page, snapshot);
     backups(&mut page, snapshot);
     by_command(&mut page, snapshot);
@@ -242,10 +278,7 @@ fn members(page: &mut Page, raft: &Fields) {
         .iter()
         .filter(|(name, _)| name.starts_with("raft_member"));
     let others: Vec<Fields> = lines
-        .map(|(_, line)| {
-            let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
-            Fields::from_iter(pairs.map(|(name, value)| (name.into(), value.into())))
-        })
+        .map(|(_, line)| pairs(line))
         .filter(|member| is_leader && text(member, "id") != text(raft, "raft_node_id"))
         .collect();
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Fields) -> f64| {
@@ -277,6 +310,38 @@ fn members(page: &mut Page, raft: &Fields) {
         "Log entries of the leader that a member lacks.",
         &lag,
     );
+}
+
+/// Every node reports all groups, as it has last heard of them.
+fn groups(page: &mut Page, cluster: &Fields) {
+    #[rustfmt::skip]
+    let plain = [
+        ("groups", GAUGE, "Raft groups that share the slots.", "cluster_groups"),
+        ("own_group", GAUGE, "The id of this node's group, which is its first slot.", "cluster_group"),
+        ("crossslot_calls_total", COUNTER, "Commands over several slots, which a partitioned cluster refuses.", "cluster_crossslot_calls"),
+    ];
+    for (name, kind, help, field) in plain {
+        let name = format!("quorate_cluster_{name}");
+        page.family(&name, kind, help);
+        page.value(&name, &[], number(cluster, field));
+    }
+    type Value = fn(&Fields) -> f64;
+    #[rustfmt::skip]
+    let gauges: [(&str, &str, Value); 5] = [
+        ("slots", "Slots of a group.", slots_of),
+        ("has_leader", "Whether a group has a leader with a quorum.", has_leader),
+        ("members", "Members of a group.", |group| number(group, "members")),
+        ("keys", "Keys of a group, in all databases.", |group| number(group, "keys")),
+        ("bytes", "Bytes of a group's keys and values.", |group| number(group, "bytes")),
+    ];
+    let groups: Vec<Fields> = group_lines(cluster).collect();
+    for (name, help, value) in gauges {
+        let name = format!("quorate_group_{name}");
+        page.family(&name, GAUGE, help);
+        for group in &groups {
+            page.value(&name, &[("group", text(group, "id"))], value(group));
+        }
+    }
 }
 
 fn disk(page: &mut Page, snapshot: &Snapshot) {

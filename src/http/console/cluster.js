@@ -15,6 +15,7 @@ views.cluster = {
   title: 'Cluster',
   show() {
     this.facts = h('div');
+    this.groups = h('div');
     this.members = h('div');
     const address = h('input', { 'aria-label': 'Address of a running node', placeholder: 'host:port of a running node', required: true });
     const add = (event) => {
@@ -24,6 +25,7 @@ views.cluster = {
     const save = () => change('Write a checkpoint on this node? It keeps serving in the meantime.', 'Write a checkpoint', 'BGSAVE');
     return [
       this.facts,
+      this.groups,
       h('h2', null, 'Members'),
       this.members,
       h('h2', null, 'Actions'),
@@ -32,7 +34,7 @@ views.cluster = {
     ];
   },
   async refresh() {
-    const [peers, info, digest] = await askAll([['RAFT', 'PEERS'], ['INFO', 'raft'], ['RAFT', 'DIGEST']]);
+    const [peers, info, digest] = await askAll([['RAFT', 'PEERS'], ['INFO', 'raft', 'cluster'], ['RAFT', 'DIGEST']]);
     const raft = fields(info);
     const [serves, agree] = [raft.raft_has_quorum === '1', digest.state];
     this.facts.replaceChildren(facts([
@@ -44,8 +46,27 @@ views.cluster = {
       ['Versions', `cluster ${raft.raft_cluster_version}, this node supports up to ${raft.raft_spoken_version}`],
       ['Commit index', raft.raft_committed_index],
     ]));
+    this.groups.replaceChildren(...this.partitioning(raft));
     this.members.replaceChildren(table(['Address', 'Role', 'Reachable', '#Lag', '#Last contact', ''], peers.map((peer) => this.row(peer, raft))));
     if (raft.raft_role !== 'leader') this.members.append(h('p', { class: 'quiet' }, 'Replication lag is shown in the console of the leader.'));
+  },
+  /// The groups, if there are several.
+  partitioning(info) {
+    if (!(info.cluster_groups > 1)) return [];
+    const groups = Array.from({ length: info.cluster_groups }, (_, at) => pairs(info[`cluster_group${at}`]));
+    const rows = groups.map((group) => [
+      group.id === info.cluster_group ? `${group.id} (this node)` : group.id,
+      group.slots,
+      group.state === 'ok' ? group.leader : h('span', { class: 'bad' }, 'none'),
+      group.members,
+      count(group.keys),
+      bytes(group.bytes),
+    ]);
+    return [
+      h('h2', null, 'Groups'),
+      table(['Group', 'Slots', 'Leader', '#Members', '#Keys', '#Size'], rows),
+      h('p', { class: 'quiet' }, `Everything else in this console is about group ${info.cluster_group}.`),
+    ];
   },
   row(peer, raft) {
     const behind = peer.matched_index == null ? '-' : `${Math.max(0, raft.raft_last_index - peer.matched_index)} entries`;

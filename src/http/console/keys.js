@@ -61,9 +61,15 @@ views.keys = {
       this.begin();
     };
     const head = ['Key', 'Type', 'Expires', 'Size'].map((name) => h('th', { scope: 'col' }, name));
+    const scope = h('p', { class: 'quiet', hidden: true });
+    ask('INFO', 'cluster').then(fields).then((info) => {
+      scope.hidden = !(info.cluster_groups > 1);
+      scope.textContent = `Only the keys of this node's group are listed: slots ${info.cluster_group_slots}.`;
+    }, () => {});
     this.begin();
     return [
       h('form', { class: 'row', onsubmit: search }, this.pattern, this.db, h('button', null, 'Show')),
+      scope,
       h('div', { class: 'keys' },
         h('div', null, h('div', { class: 'scroll list' }, h('table', null, h('thead', null, h('tr', null, head)), this.list)), h('p', null, this.more)),
         this.value),
