@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_WAITING_BYTES_MAX};
+use crate::slot::SlotRange;
 use crate::version::Version;
 
 use super::writer::Message;
@@ -26,6 +27,8 @@ pub(super) struct Part {
     pub reached: u64,
     /// Of what stands up to this index, something was not noted.
     pub lost: Option<u64>,
+    /// The groups that the node has entered, each with its first log index there.
+    pub entered: Vec<(u64, u16)>,
 }
 
 /// One shard's.
@@ -36,6 +39,7 @@ pub struct ChangeBuffer {
     waiting: Arc<AtomicUsize>,
     lost: u64,
     told: Option<u64>,
+    group: u16,
 }
 
 impl ChangeBuffer {
@@ -53,6 +57,7 @@ impl ChangeBuffer {
             waiting,
             lost: 0,
             told: None,
+            group: 0,
         }
     }
 
@@ -81,6 +86,28 @@ impl ChangeBuffer {
         noted.extend_from_slice(&(key.len() as u32).to_le_bytes());
         noted.extend_from_slice(name);
         noted.extend_from_slice(key);
+    }
+
+    /// Records a step of a split, which has changed the slots that this node serves.
+    pub fn note_split(&mut self, at: (u64, usize), before: SlotRange, after: SlotRange) {
+        let name = match after.start == before.start {
+            true => format!("split:{}", after.end),
+            false => format!("group:{}", after.start),
+        };
+        self.enter(Version(at.0).index(), after.start);
+        self.note(at, 0, &name, None);
+    }
+
+    /// The shard's state is of this group. If no split has led there, a checkpoint has. Precedes `reached`.
+    pub fn follow_group(&mut self, group: u16) {
+        self.enter(self.lost, group);
+    }
+
+    fn enter(&mut self, index: u64, group: u16) {
+        if group > self.group {
+            self.group = group;
+            self.part.entered.push((index, group));
+        }
     }
 
     /// Not all is known of what happened up to this index.

@@ -11,6 +11,7 @@ use crate::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ
 use super::buffer::WHOLE;
 use super::consumer::Cursor;
 use super::merge::Joined;
+use super::position::{group_of, index_of};
 use super::{Change, ChangeSet, Gone};
 
 /// What each file begins with.
@@ -295,6 +296,11 @@ impl Files {
         if behind < first {
             return go_on(cursor, first);
         }
+        // A group that has split off without this node.
+        if group_of(behind) > group_of(self.complete) && index_of(behind) < index_of(self.complete)
+        {
+            return go_on(cursor, self.complete);
+        }
         let mut sets = Vec::new();
         while sets.is_empty() && cursor.behind < Some(self.complete) {
             if let Err(error) = self.read_on(cursor, &mut sets) {
@@ -305,7 +311,11 @@ impl Files {
                 return go_on(cursor, next.unwrap_or(self.complete));
             }
         }
-        Ok(sets)
+        match sets.first().map(|set| set.index) {
+            // The group that this node has left, at a later time.
+            Some(next) if index_of(next) <= index_of(behind) => go_on(cursor, next - 1),
+            _ => Ok(sets),
+        }
     }
 
     /// Reads a piece of the file in which the place is.

@@ -8,6 +8,10 @@
 //!
 //! Every node applies every entry, so each produces the same feed independently, with the same indexes.
 //!
+//! Each group of a partitioned cluster has a feed of its own. The files and the consumers count in positions
+//! (`position.rs`), which are the log indexes in the first group. A split is a change without a key: `split:SLOT` in
+//! both groups, then `group:SLOT` in the new one.
+//!
 //! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
 //! changes after that index, up to the next file's. It begins with the 8 bytes `files::HEAD`, whose last digit is the
 //! format version. Records follow; numbers are little-endian:
@@ -25,6 +29,7 @@
 //!
 //! Invariants
 //! - A consumer gets each change once and in order, or is told that some are lost.
+//! - A position in another group's log, after the two have parted, is a gap.
 //! - A node rewrites the changes that it replays at startup, so the files never hold what the log has lost.
 //! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
 //! - A slow consumer costs nothing: it reads from the files.
@@ -35,10 +40,12 @@ mod buffer;
 mod consumer;
 mod files;
 mod merge;
+mod position;
 mod writer;
 
 pub use buffer::ChangeBuffer;
 pub use consumer::{Answer, Consumer, Cursor};
+pub use position::group_of;
 pub use writer::FeedWriter;
 
 use std::fmt;
@@ -46,7 +53,8 @@ use std::fmt;
 /// What happened at one log index, which is one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// Place in the log. Who has dealt with it goes on behind it.
+    /// Place in the log. Who has dealt with it goes on behind it. In a partitioned cluster the group's id times
+    /// 10<sup>15</sup> is added, since log indexes repeat across groups.
     pub index: u64,
     /// In the order in which they happened.
     pub changes: Vec<Change>,
@@ -57,7 +65,8 @@ pub struct ChangeSet {
 pub struct Change {
     /// 0 to 15.
     pub database: u8,
-    /// `None`: all keys of the database were removed (`flushdb`), or exchanged with another's (`swapdb`).
+    /// `None`: all keys of the database were removed (`flushdb`), or exchanged with another's (`swapdb`); or the group
+    /// gave away its slots from `SLOT` on (`split:SLOT`), or this node went with them (`group:SLOT`).
     pub key: Option<Vec<u8>>,
     /// What `notify-keyspace-events` calls it (`set`, `del`, `expired`); the command's name where it has no name for
     /// it, as for an application's own.

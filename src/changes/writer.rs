@@ -15,6 +15,7 @@ use super::buffer::{ChangeBuffer, Part};
 use super::consumer::{Asked, Consumer};
 use super::files::Files;
 use super::merge::Join;
+use super::position::Lineage;
 
 /// How often what was written is brought to the disk.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -45,6 +46,7 @@ impl FeedWriter {
         let thread = Thread {
             files: Files::open(folder, bytes_max)?,
             join: Join::new(shards),
+            lineage: Lineage::default(),
             asked: Vec::new(),
             has_begun: false,
             lost: 0,
@@ -85,6 +87,8 @@ impl FeedWriter {
 struct Thread {
     files: Files,
     join: Join,
+    /// Turns the log indexes of `join` into the positions of `files`.
+    lineage: Lineage,
     /// Those who wait for more.
     asked: Vec<Asked>,
     /// Every shard has said from where on it tells.
@@ -108,7 +112,8 @@ impl Thread {
                             Message::Asked(mut asked) => {
                                 // What was told before this is not from now on.
                                 let behind = &mut asked.cursor.behind;
-                                *behind = behind.or(self.join.complete());
+                                let now = self.join.complete();
+                                *behind = behind.or(now.map(|now| self.lineage.position(now)));
                                 self.asked.push(asked);
                             }
                             Message::End => has_ended = true,
@@ -140,6 +145,9 @@ impl Thread {
 
     fn take(&mut self, part: Part) {
         self.lost = self.lost.max(part.lost.unwrap_or(0));
+        for (since, group) in &part.entered {
+            self.lineage.enter(*since, *group);
+        }
         self.join.add(part);
     }
 
@@ -149,24 +157,27 @@ impl Thread {
             return Ok(());
         };
         if !self.has_begun {
-            self.files.begin(first)?;
+            self.files.begin(self.lineage.position(first))?;
             self.has_begun = true;
         }
         // What was taken out before an error is missing.
-        let lost = match self.has_failed {
+        let lost = self.lineage.position(match self.has_failed {
             true => self.lost.max(complete),
             false => self.lost,
-        };
+        });
         if lost > self.files.complete() || self.has_failed {
             self.files.begin_anew(lost)?;
             tracing::warn!(
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
             );
         }
-        let joined = self.join.take(complete);
+        let mut joined = self.join.take(complete);
+        for one in &mut joined {
+            one.index = self.lineage.position(one.index);
+        }
         let freed = std::mem::take(&mut self.join.freed);
         self.waiting.fetch_sub(freed, Ordering::Relaxed);
-        self.files.write(&joined, complete)?;
+        self.files.write(&joined, self.lineage.position(complete))?;
         if is_due {
             self.files.sync()?;
         }

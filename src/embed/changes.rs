@@ -44,6 +44,10 @@ use crate::sync::block_on;
 /// the node has taken over another one's data since. It says where the next item comes from; before that, look at
 /// the keys anew.
 ///
+/// In a partitioned cluster each group has a feed of its own, which only its nodes serve. A change without a key and
+/// with the event `split:SLOT` says that the slots from `SLOT` on have left for the group `SLOT`. A node that went with
+/// them follows it with `group:SLOT`. To read the other side, ask one of its nodes for the index of the split.
+///
 /// What was acknowledged at `low` or `medium` may be lost with the machines of a quorum. Then the log goes on with
 /// other changes at the same indexes.
 pub struct Changes {

@@ -10,13 +10,14 @@ use std::task::{Context, Poll, Waker};
 
 use crate::acl::Users;
 use crate::assembly::{self, Ending, Handle, Parts, Running};
+use crate::changes::group_of;
 use crate::command::Spec;
 use crate::config::Consistency;
 use crate::error::Fatal;
 use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
 use crate::node::ClusterView;
 use crate::server::ConnectionEvents;
-use crate::slot::{shard_of, slot_of};
+use crate::slot::{SlotRange, shard_of, slot_of};
 use crate::sync::block_on;
 
 use super::builder::Builder;
@@ -171,13 +172,20 @@ impl Node {
     /// What happens to keys from a log index on, or from now on where it is 0: see [`Changes`].
     ///
     /// # Errors
-    /// [`Error::Command`]: the setting `change-feed-size` does not say that changes are kept.
+    /// [`Error::Command`]: the setting `change-feed-size` does not say that changes are kept, or `from` is
+    /// in the feed of a group that has split off without this node.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let none = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
             Error::Command(text.into())
         };
         let changes = self.0.changes.as_ref().ok_or_else(none)?;
+        let (slots, group) = (self.0.node_state.slots(), group_of(from));
+        if slots != SlotRange::ALL && group >= u64::from(slots.end) {
+            let text =
+                format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
+            return Err(Error::Command(text));
+        }
         Ok(Changes::new(changes.follow(from.checked_sub(1))))
     }
 

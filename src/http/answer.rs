@@ -150,6 +150,7 @@ mod tests {
             ("NOPERM no", 403, ""),
             ("WRONGTYPE Operation", 409, ""),
             ("MOVED 7 10.0.0.1:6379", 421, "10.0.0.1:6379"),
+            ("CROSSSLOT Keys in request", 400, ""),
             ("CLUSTERDOWN no leader is known", 503, "1"),
             ("UNCERTAIN it may be done", 504, ""),
             ("OOM command not allowed", 507, ""),

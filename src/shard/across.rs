@@ -247,9 +247,10 @@ impl Shard {
         };
         let mut context = command.context(&mut self.keyspace, means, rng, place);
         let caller = command.caller;
+        let version = context.version;
         if !self.waiting.is_awaited() {
             let reply = run_owned(command.spec, &mut context, args, &mut Ear { host, caller });
-            self.take_revised();
+            self.take_revised(version, host);
             return reply;
         }
         let mut heard = Heard::new(host, false);
@@ -258,8 +259,8 @@ impl Shard {
             caller,
         };
         let reply = run_owned(command.spec, &mut context, args, &mut ear);
-        self.take_revised();
         let ready = heard.ready;
+        self.take_revised(version, host);
         self.call_for(command.id, ready, host);
         reply
     }

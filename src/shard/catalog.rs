@@ -7,6 +7,7 @@ use crate::limits::DATABASES;
 use crate::resp::{Args, Reply};
 use crate::value::chunk::{ChunkReader, Record};
 
+use super::execute::Host;
 use super::worker::Shard;
 
 /// Adds the numbers of keys that a chunk announces before its first entry. Returns whether it has an entry.
@@ -73,8 +74,12 @@ impl Shard {
 
     /// Takes over what a command has made of the catalog.
     #[inline]
-    pub(super) fn take_revised(&mut self) {
+    pub(super) fn take_revised(&mut self, version: u64, host: &mut impl Host) {
         if let Some(catalog) = self.revised.take() {
+            let (before, after) = (self.catalog.slots(), catalog.slots());
+            if before != after {
+                host.slots_changed((version, self.id), before, after);
+            }
             self.catalog = catalog;
         }
     }

@@ -13,6 +13,7 @@ use crate::command::{
 use crate::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
 use crate::metrics::Timing;
 use crate::resp::{Args, Protocol, Reply, encode, encode_bulk};
+use crate::slot::SlotRange;
 use crate::value::Digest;
 use crate::version::Version;
 
@@ -33,6 +34,9 @@ pub trait Host: Listener {
 
     /// A command has not run, because another group serves its slot. The reply will come from there.
     fn misrouted(&mut self, _origin: usize, _forward: Forward) {}
+
+    /// A step of a split has changed the slots that this node serves.
+    fn slots_changed(&mut self, _at: At, _before: SlotRange, _after: SlotRange) {}
 
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
@@ -317,8 +321,9 @@ impl Shard {
         run(command.spec, &mut context, args, &mut ear, |ear, reply| {
             answer(command, args, timing, reply, ear.host);
         });
+        let version = context.version;
         self.spans = spans;
-        self.take_revised();
+        self.take_revised(version, host);
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Interval, interval};
 
 use crate::acl::User;
-use crate::changes::{Change, ChangeSet, Gone};
+use crate::changes::{Change, ChangeSet, Gone, group_of};
 use crate::command::by_name;
 use crate::embed::Changes;
 use crate::http::answer::{Outcome, Refusal, with_type};
@@ -102,12 +102,20 @@ impl Stream {
     }
 }
 
+/// Outside the first group a position is a string: JavaScript would round the number.
+fn position(position: u64) -> Value {
+    match group_of(position) {
+        0 => position.into(),
+        _ => position.to_string().into(),
+    }
+}
+
 /// Changes as events, as far as a user may know of them.
 fn shown(came: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
     let sets = match came {
         Ok(sets) => sets,
         Err(gone) => {
-            let data = json!({ "first": gone.first });
+            let data = json!({ "first": position(gone.first) });
             let id = gone.first - 1;
             return format!("id: {id}\nevent: gone\ndata: {data}\n\n");
         }
@@ -123,7 +131,7 @@ fn shown(came: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
         text.push_str(&format!("id: {index}\n"));
         // Else it is no event, but he goes on behind it all the same.
         if !changes.is_empty() {
-            let data = json!({ "index": index, "changes": changes });
+            let data = json!({ "index": position(index), "changes": changes });
             text.push_str(&format!("event: changes\ndata: {data}\n"));
         }
         text.push('\n');

@@ -25,6 +25,7 @@ use crate::resp::{Args, Reply, encode_bulk};
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::session::Session;
 use crate::shard::{Caller, Delivery, Forward, Host, ShardMessage, WaiterId};
+use crate::slot::SlotRange;
 use crate::tracking::{self, ClientAt, Tracking};
 use crate::value::Digest;
 
@@ -502,6 +503,12 @@ impl<C: Clients> Host for Link<'_, C> {
             replies.shared.push((*caller, value.clone()));
         } else {
             self.reply(origin, caller, &mut |out| encode_bulk(value, out));
+        }
+    }
+
+    fn slots_changed(&mut self, at: At, before: SlotRange, after: SlotRange) {
+        if let Some(change_buffer) = &mut self.out.change_buffer {
+            change_buffer.note_split(at, before, after);
         }
     }
 

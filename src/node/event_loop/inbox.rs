@@ -342,6 +342,7 @@ impl Engine {
     /// back.
     pub(in crate::node) fn forget_delivered(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.out.change_buffer, &self.shard) {
+            change_buffer.follow_group(shard.catalog().slots().start);
             change_buffer.reached(shard.applied());
         }
         if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {
