@@ -9,10 +9,10 @@ use super::{Answer, Client, start};
 use crate::kit::ok;
 
 /// The events of an answer that does not end: what each is called, its id, and what it says.
-struct Events(BufReader<TcpStream>);
+pub struct Events(BufReader<TcpStream>);
 
 impl Events {
-    fn of(client: &Client, path: &str) -> Events {
+    pub fn of(client: &Client, path: &str) -> Events {
         let mut stream = client.send(&format!("GET {path}"), b"");
         let head = Answer::head(&mut stream).unwrap();
         let kind = head.header("content-type").to_string();
@@ -20,7 +20,7 @@ impl Events {
         Events(stream)
     }
 
-    fn next(&mut self) -> (String, u64, Value) {
+    pub fn next(&mut self) -> (String, u64, Value) {
         let (mut name, mut id) = (String::new(), 0);
         loop {
             let mut line = String::new();

@@ -6,6 +6,7 @@ mod console;
 mod described;
 mod door;
 mod garbage;
+mod groups;
 mod health;
 mod measured;
 mod numbers;

@@ -1,0 +1,209 @@
+//! HTTP in a partitioned cluster: node 0 keeps the lower half of the slots, with `bar`, and node 1 gets `foo`.
+
+use serde_json::{Value, json};
+
+use super::changes::Events;
+use super::{Answer, Client};
+use crate::clients::split::{await_groups, split};
+use crate::kit::{Cluster, eventually, free_port, ok};
+
+/// What is added to log indexes in the feed of the new group.
+const NEW_GROUP: u64 = 8192 * 10u64.pow(15);
+
+/// A node and its learner.
+struct Pair {
+    cluster: Cluster,
+    clients: [Client; 2],
+}
+
+impl Pair {
+    fn new(cores: [usize; 2]) -> Pair {
+        let cluster = Cluster::together(2, 1, &["--change-feed-size", "1mb"]).with_cores(&cores);
+        let clients = [0, 1].map(|node| Client::beside(&cluster.entrance(node), free_port()));
+        let mut pair = Pair { cluster, clients };
+        pair.start(0);
+        pair.start(1);
+        pair
+    }
+
+    fn start(&mut self, node: usize) {
+        let (port, seed) = (self.clients[node].port.to_string(), self.cluster.address(0));
+        let role = match node {
+            0 => ["--cluster-peers", &seed, "--expect", "1"],
+            _ => ["--join", &seed, "--join-as", "learner"],
+        };
+        let args = [&role[..], &["--http-port", &port]].concat();
+        self.cluster.start(node, &args);
+        self.cluster.await_some("it serves", |cluster| {
+            cluster
+                .ask(node, "DBSIZE")
+                .filter(|reply| !reply.is_error(""))
+        });
+    }
+
+    fn set(&self, key: &str) {
+        assert_eq!(self.cluster.ask(0, &format!("SET {key} 1")), Some(ok()));
+    }
+
+    fn feed(&self, node: usize, from: u64) -> Events {
+        Events::of(&self.clients[node], &format!("/v1/changes?from={from}"))
+    }
+
+    fn resume(&self, node: usize, seen: u64) -> Answer {
+        let client = self.clients[node].with("Last-Event-ID", &seen.to_string());
+        Answer::head(&mut client.send("GET /v1/changes", b"")).unwrap()
+    }
+}
+
+/// Checks that the next event is this change, and returns its id.
+fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
+    let (_, id, data) = events.next();
+    let index: Value = match id > NEW_GROUP {
+        true => id.to_string().into(),
+        false => id.into(),
+    };
+    let changes = json!([{ "db": 0, "key": key, "event": event }]);
+    assert_eq!(data, json!({ "index": index, "changes": changes }));
+    id
+}
+
+#[test]
+fn keys_are_forwarded_and_metrics_cover_all_groups() {
+    let mut pair = Pair::new([1, 1]);
+    let [old, new] = pair.clients.clone();
+    let created = old.ask_with("PUT /v1/keys/foo", b"one");
+    let first = created.header("etag");
+    split(&pair.cluster, 1);
+    for client in [&old, &new] {
+        let read = client.ask("GET /v1/keys/foo");
+        assert_eq!((&read.text()[..], read.header("etag")), ("one", first));
+    }
+    let put = |tag: &str| {
+        old.with("If-Match", tag)
+            .ask_with("PUT /v1/keys/foo?ttl=900", b"two")
+    };
+    let written = put(first);
+    assert_eq!(written.status, 204, "{}", written.text());
+    assert_eq!(put(first).status, 412);
+    let second = written.header("etag");
+    assert_eq!(
+        new.with("If-None-Match", second)
+            .ask("GET /v1/keys/foo")
+            .status,
+        304
+    );
+    assert!(!old.ask("GET /v1/keys/foo").header("quorate-ttl").is_empty());
+    assert_eq!(
+        new.with("If-None-Match", "*")
+            .ask_with("PUT /v1/keys/bar", b"1")
+            .status,
+        201
+    );
+    assert_eq!(
+        new.ask("GET /v1/keys?count=1000").json()["keys"],
+        json!(["foo"])
+    );
+
+    let both = r#"[["GET","foo"],["GET","bar"]]"#;
+    assert_eq!(
+        old.command("", both).json(),
+        json!([{ "result": "two" }, { "result": "1" }])
+    );
+    for (query, body) in [("?atomic", both), ("", r#"["MGET","foo","bar"]"#)] {
+        let refused = old.command(query, body);
+        assert_eq!(
+            (refused.status, &refused.json()["code"]),
+            (400, &json!("CROSSSLOT"))
+        );
+    }
+    let moved = old.command("", r#"["BLPOP","{foo}list",1]"#);
+    assert_eq!(
+        (moved.status, moved.header("quorate-leader")),
+        (421, &pair.cluster.address(1)[..])
+    );
+
+    let await_metrics = |lines: &[&str]| {
+        for line in lines {
+            eventually(line, || {
+                old.ask("GET /metrics")
+                    .text()
+                    .lines()
+                    .any(|one| one == *line)
+            });
+        }
+    };
+    await_metrics(&[
+        "redis_cluster_state 1",
+        "redis_cluster_slots_ok 16384",
+        "quorate_cluster_groups 2",
+        "quorate_group_slots{group=\"8192\"} 8192",
+        "quorate_group_keys{group=\"8192\"} 1",
+    ]);
+    assert_eq!(
+        old.with("If-Match", second)
+            .ask("DELETE /v1/keys/foo")
+            .status,
+        204
+    );
+    pair.cluster.kill(1);
+    await_metrics(&[
+        "quorate_group_has_leader{group=\"8192\"} 0",
+        "quorate_group_has_leader{group=\"0\"} 1",
+        "redis_cluster_state 0",
+        "redis_cluster_slots_fail 8192",
+    ]);
+    assert_eq!(old.ask("GET /readyz").status, 200);
+    assert_eq!(old.ask("GET /v1/keys/bar").status, 200);
+    let down = old.ask("GET /v1/keys/foo");
+    assert_eq!(down.status, 503, "{}", down.text());
+}
+
+#[test]
+fn each_group_has_a_change_feed_that_shows_the_split() {
+    let mut pair = Pair::new([1, 4]);
+    let [mut old, mut new] = [0, 1].map(|node| pair.feed(node, 0));
+    pair.set("foo");
+    split(&pair.cluster, 1);
+    let [at, same] = [&mut old, &mut new].map(|events| {
+        expect(events, "set", Some("foo"));
+        expect(events, "split:8192", None)
+    });
+    assert_eq!(at, same);
+    let forked = expect(&mut new, "group:8192", None);
+    assert!(forked > NEW_GROUP + at);
+    let (mut in_old, mut in_new) = (0, 0);
+    while in_old <= forked - NEW_GROUP {
+        pair.set("bar");
+        pair.set("foo");
+        in_old = expect(&mut old, "set", Some("bar"));
+        in_new = expect(&mut new, "set", Some("foo"));
+    }
+
+    // The new group's node as it runs, after a replay of the split, and from a checkpoint.
+    for life in 0..3 {
+        if life == 2 {
+            assert_eq!(pair.cluster.ask(1, "SAVE"), Some(ok()));
+        }
+        if life > 0 {
+            pair.cluster.stop(1);
+            pair.start(1);
+            await_groups(&pair.cluster, 2);
+        }
+        let mut events = pair.feed(1, at);
+        expect(&mut events, "split:8192", None);
+        assert_eq!(expect(&mut events, "group:8192", None), forked);
+        assert_eq!(
+            expect(&mut pair.feed(1, in_new), "set", Some("foo")),
+            in_new
+        );
+        let gap = pair.resume(1, in_old);
+        assert_eq!(
+            (gap.status, gap.header("quorate-first")),
+            (410, &forked.to_string()[..])
+        );
+        assert_eq!(pair.resume(0, in_new).status, 400);
+        let mut events = pair.feed(1, 0);
+        pair.set("foo");
+        assert!(expect(&mut events, "set", Some("foo")) > in_new);
+    }
+}
