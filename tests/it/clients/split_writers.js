@@ -31,6 +31,7 @@ function ioredis() {
   return { name: 'ioredis', ways, get: (key) => cluster.get(key), masters: () => cluster.nodes('master') };
 }
 
+// Without a transaction: node-redis 5.9 does not follow MOVED in `multi()`.
 async function nodeRedis() {
   const cluster = createCluster({ rootNodes: [{ url: `redis://${host}:${port}` }] }).on('error', fail);
   await cluster.connect();
