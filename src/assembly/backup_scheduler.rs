@@ -3,6 +3,7 @@
 //! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. The backup
 //! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
 //! make one between them. The leader makes it; another node takes over if the leader has not.
+//! Each group of a partitioned cluster has a location of its own (`backup_store/groups.rs`).
 
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
@@ -13,8 +14,9 @@ use crate::backup_store::{self, Copied, Location};
 use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
-use crate::psync::{Pipe, PipeReader};
+use crate::psync::{FORMING, Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED;
+use crate::slot::SlotRange;
 use crate::sync::{Mutex, unpoisoned};
 
 /// After how long a place is tried again that was in trouble.
@@ -40,9 +42,20 @@ pub(crate) struct BackupScheduler {
 struct State {
     plan: Option<BackupPlan>,
     leads: bool,
+    /// Of this node's group.
+    slots: SlotRange,
     asked: Option<SnapshotRequest>,
     info: BackupInfo,
     has_ended: bool,
+}
+
+/// What is backed up, and how. A change ends the thread's pause.
+#[derive(PartialEq, Eq)]
+struct Job {
+    plan: BackupPlan,
+    slots: SlotRange,
+    /// A group that a split has made elects its leader after it has got its slots.
+    leads_group: bool,
 }
 
 /// The last period whose backup was left to another node, and when this node makes it after all. Unix seconds.
@@ -62,10 +75,17 @@ impl BackupScheduler {
         }
     }
 
-    /// Raft core: whether this node leads. Answers who waits for its data.
-    pub fn tell(&self, leads: bool) -> Option<SnapshotRequest> {
+    /// Raft core: whether this node leads, and its group's slots. Answers who waits for its data.
+    pub fn tell(&self, leads: bool, slots: SlotRange) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
-        state.leads = leads;
+        if std::mem::replace(&mut state.leads, leads) != leads {
+            self.changed.notify_all();
+        }
+        if state.slots != slots {
+            // A waiting request is for the location of the old slots.
+            (state.slots, state.asked) = (slots, None);
+            self.changed.notify_all();
+        }
         state.asked.take()
     }
 
@@ -101,16 +121,20 @@ impl BackupScheduler {
     fn run(&self) {
         let (mut known, mut pause) = (None, Duration::ZERO);
         let mut deferred = Deferred::default();
-        while let Some(plan) = self.await_time(known.as_ref(), pause) {
-            let stepped = self.step(&plan, &mut deferred);
+        while let Some(job) = self.await_time(known.as_ref(), pause) {
+            let stepped = self.step(&job, &mut deferred);
             let mut state = self.state.lock();
             state.info.is_running = false;
             pause = match stepped {
+                // The group was split: start over.
+                Err(_) if state.slots != job.slots => Duration::ZERO,
                 Ok(pause) => pause,
                 // The node ends: nothing is wrong.
                 Err(_) if state.has_ended => return,
                 // The cluster is still forming.
-                Err(why) if why.contains(NOTHING_APPLIED) => Duration::from_secs(1),
+                Err(why) if why.contains(NOTHING_APPLIED) || why == FORMING => {
+                    Duration::from_secs(1)
+                }
                 Err(why) => {
                     if state.info.trouble.as_ref() != Some(&why) {
                         tracing::error!("scheduled backup failed: {why}");
@@ -119,27 +143,36 @@ impl BackupScheduler {
                     RETRY_AFTER
                 }
             };
-            known = Some(plan);
+            known = Some(job);
         }
     }
 
-    /// Waits so long, or until the plan is another one. `None`: the node ends.
-    fn await_time(&self, known: Option<&BackupPlan>, pause: Duration) -> Option<BackupPlan> {
+    /// Waits so long, or until the job is another one. `None`: the node ends.
+    fn await_time(&self, known: Option<&Job>, pause: Duration) -> Option<Job> {
         let begun = Instant::now();
         let mut state = self.state.lock();
         loop {
             let left = pause.saturating_sub(begun.elapsed());
             let plan = state.plan.clone().filter(|_| !state.has_ended)?;
-            if left.is_zero() || known.is_some_and(|known| *known != plan) {
-                return Some(plan);
+            let job = Job {
+                plan,
+                slots: state.slots,
+                leads_group: state.leads && state.slots != SlotRange::ALL,
+            };
+            if known.is_some_and(|known| known.slots != job.slots) {
+                (state.info.last_ms, state.info.last_bytes) = (0, 0);
+            }
+            if left.is_zero() || known.is_some_and(|known| *known != job) {
+                return Some(job);
             }
             state = unpoisoned(self.changed.wait_timeout(state, left)).0;
         }
     }
 
     /// Makes a backup if one is due. Answers after how long to look again.
-    fn step(&self, plan: &BackupPlan, deferred: &mut Deferred) -> Result<Duration, String> {
-        let location = Location::at(&plan.place)?;
+    fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
+        let Job { plan, slots, .. } = job;
+        let location = Location::at(&plan.place)?.of_group(*slots);
         let now_s = clock::now_ms() / 1000;
         let begun_s = now_s - now_s % plan.every_s;
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
@@ -164,7 +197,7 @@ impl BackupScheduler {
             return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
         let name = backup_store::name(now_s);
-        let copied = self.copy(&location, &name)?;
+        let copied = self.copy(&location, &name, *slots)?;
         tracing::info!("backup {}: {copied}", location.path(&name).display());
         let mut state = self.state.lock();
         state.info.last_ms = clock::now_ms();
@@ -176,12 +209,13 @@ impl BackupScheduler {
         Ok(Duration::ZERO)
     }
 
-    fn copy(&self, location: &Location, name: &str) -> Result<Copied, String> {
+    fn copy(&self, location: &Location, name: &str, slots: SlotRange) -> Result<Copied, String> {
         let (asked, given) = bounded(1);
         let mut state = self.state.lock();
-        if !state.has_ended {
-            (state.info.is_running, state.asked) = (true, Some(asked));
+        if state.has_ended || state.slots != slots {
+            return Err("the node has stopped, or its group was split".into());
         }
+        (state.info.is_running, state.asked) = (true, Some(asked));
         drop(state);
         let given = given.recv().map_err(|_| "the node has stopped")?;
         location.write(name, PipeReader::from(given?))

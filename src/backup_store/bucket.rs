@@ -91,10 +91,12 @@ impl Bucket {
     fn list_prefix(&self, prefix: &Key) -> Result<Listing, String> {
         let listed = self.store.list_with_delimiter(Some(prefix));
         let listed = self.runtime.block_on(listed);
-        let objects = listed.map_err(|error| said(&error))?.objects;
-        let files = objects.iter();
+        let listed = listed.map_err(|error| said(&error))?;
+        let folders = listed.common_prefixes.iter();
+        let folders = folders.filter_map(|one| Some((one.filename()?.into(), 0)));
+        let files = listed.objects.iter();
         let files = files.filter_map(|one| Some((one.location.filename()?.into(), one.size)));
-        Ok(files.collect())
+        Ok(folders.chain(files).collect())
     }
 
     pub fn remove(&self, folder: &str, name: &str) -> Result<(), String> {

@@ -3,6 +3,7 @@
 //! ```text
 //! mod.rs        a backup location: naming, listing and retention
 //! copy.rs       validates and copies a snapshot from a server
+//! groups.rs     the backups of a partitioned cluster
 //! metadata.rs   users and settings in a backup
 //! file.rs       writes one file
 //! output.rs     the destination of an export: also pipes, and compression
@@ -20,6 +21,7 @@
 mod bucket;
 mod copy;
 mod file;
+mod groups;
 mod metadata;
 mod output;
 mod transport;
@@ -38,6 +40,7 @@ use file::{BUSY, LocalFile, PARTIAL};
 
 pub use copy::{Copied, copy};
 pub use file::{Access, Target};
+pub use groups::{SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::Metadata;
 pub use output::Output;
 
@@ -50,7 +53,7 @@ const END: &str = ".rdb";
 /// Seconds for which a backup looks for a free name.
 const NAME_ATTEMPTS: usize = 30;
 
-/// The files of a folder, with their bytes.
+/// The files and subfolders of a folder, with their bytes.
 type Listing = BTreeMap<String, u64>;
 
 /// A backup that is there.

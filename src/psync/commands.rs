@@ -8,6 +8,9 @@ use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
 
 use super::stream::{Asked, Replica, ReplicaView};
 
+/// The `REPLCONF` option that asks which slots a snapshot holds. A release without partitioning answers `OK`.
+pub const SLOTS_QUERY: &str = "quorate-slots";
+
 /// Length of the mark that ends a snapshot.
 const MARK_BYTES: usize = 40;
 
@@ -105,6 +108,9 @@ pub fn replconf(
             if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
                 asked.valkey_rdb_version = Some(version);
             }
+        } else if args.is(at, SLOTS_QUERY) {
+            let slots = catalog.slots().to_string();
+            return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
         } else if args.is(at, EVENTUAL_DATABASES_QUERY) {
             let mut settings = catalog.settings();
             let found = settings.find(|(name, _)| *name == "eventual-databases");

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::backup_store::Metadata;
+use crate::backup_store::{Metadata, SLOTS_FIELD};
 use crate::catalog::{Catalog, Phase};
 use crate::checkpoint::{Store, Walk};
 use crate::clock;
@@ -12,11 +12,15 @@ use crate::compat::REDIS_VERSION;
 use crate::error::Fatal;
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{FileWriter, Form, Receiver};
+use crate::slot::{SlotRange, slot_of};
 use crate::value::chunk::{ChunkReader, EntryImage, Record};
 use crate::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
 
 use super::pipe::PipeWriter;
 use super::{Losses, Replica};
+
+/// Why there is no snapshot during a partitioned bootstrap.
+pub const FORMING: &str = "the cluster is still forming its groups";
 
 /// Who gets a snapshot. The marks delimit the file on a connection.
 pub enum Destination {
@@ -37,17 +41,20 @@ pub struct Snapshot {
     destination: Destination,
     receiver: Receiver,
     has_functions: bool,
+    /// At the time of the request. The checkpoint's catalog, which is read after its keys, must agree.
+    slots: SlotRange,
 }
 
 /// Refuses a copy of a keyspace that holds only a part of its source's keys.
 ///
 /// # Errors
-/// The cluster is loading the snapshot of a source.
+/// The cluster is loading the snapshot of a source, or its groups do not have their slots yet.
 pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
     match catalog.source() {
         Some(source) if source.reached.phase == Phase::Loading => {
             Err("the data is incomplete: a full sync from the source is in progress".into())
         }
+        _ if catalog.planned_groups() > 1 => Err(FORMING.into()),
         _ => Ok(()),
     }
 }
@@ -58,6 +65,7 @@ impl Snapshot {
             destination,
             receiver,
             has_functions: catalog.libraries().next().is_some(),
+            slots: catalog.slots(),
         }
     }
 
@@ -123,19 +131,26 @@ impl Snapshot {
     /// Returns the number of omissions, or `None` if the receiver has gone.
     fn write(&self, walk: Walk, feeder: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
+        let slots = self.slots.to_string();
         let about = [
+            (SLOTS_FIELD, &slots[..]),
             ("redis-ver", REDIS_VERSION),
             ("redis-bits", "64"),
             ("ctime", &now_s),
             ("quorate-ver", env!("CARGO_PKG_VERSION")),
         ];
-        let mut writer = FileWriter::new(Form::For(self.receiver), self.has_functions, &about);
+        let is_whole = self.slots == SlotRange::ALL;
+        let about = &about[usize::from(is_whole)..];
+        let mut writer = FileWriter::new(Form::For(self.receiver), self.has_functions, about);
         let (mut losses, mut eventual) = (Losses::default(), 0);
         let mut is_there = true;
         let read = walk.read(|chunk| {
             let mut reader = ChunkReader::new(&chunk).map_err(damaged)?;
             while let Some((record, _)) = reader.next_record().map_err(damaged)? {
                 match record {
+                    // A split has left it here.
+                    Record::Entry(entry)
+                        if !is_whole && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
                     Record::Catalog(image) => {
                         let catalog = Catalog::from_image(image).map_err(Fatal::Setup)?;
@@ -184,6 +199,12 @@ impl Snapshot {
     }
 
     fn write_catalog(&self, catalog: &Catalog, writer: &mut FileWriter) -> Result<(), Fatal> {
+        if catalog.slots() != self.slots {
+            let (before, after) = (self.slots, catalog.slots());
+            return Err(Fatal::Setup(format!(
+                "the group was split meanwhile: its slots were {before}, and are {after}"
+            )));
+        }
         // A replica gets the rest of a source's keys in its command stream.
         if !matches!(self.destination, Destination::Replica { .. }) {
             check_complete(catalog).map_err(Fatal::Setup)?;

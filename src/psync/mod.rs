@@ -9,6 +9,7 @@
 //!
 //! Invariants
 //! - A checkpoint and the commands after its index are this node's state: none is missing or repeated.
+//! - A snapshot holds the keys of its group's slots and no others. It fails if its checkpoint has other slots.
 //! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
 //! - A stream belongs to one run of one node. A replica that comes from another node gets a full sync.
 //! - A replica that exceeds `client-output-buffer-limit replica` is disconnected.
@@ -36,7 +37,8 @@ use merge::{Joining, Part, Piece};
 use stream::{Asked, Backlog, Stream};
 use translate::translate;
 
-pub use commands::{SyncRequest, put_replicas, replconf};
+pub use commands::{SLOTS_QUERY, SyncRequest, put_replicas, replconf};
+pub use full_sync::FORMING;
 pub use pipe::{Pipe, PipeReader};
 pub use primary::{Checkpoints, Message, Primary, Started, back_up};
 pub use stream::{Replica, ReplicaView};
