@@ -149,7 +149,9 @@ fn greet(engine: &Engine, client: &Client) -> Reply<'static> {
         text("id"),
         Reply::Int(session_id),
         text("mode"),
-        text(crate::metrics::mode(engine.barrier.redirects())),
+        text(crate::metrics::mode(
+            engine.barrier.redirects() || engine.catalog.is_partitioned(),
+        )),
         text("role"),
         text(role),
         text("modules"),
