@@ -8,7 +8,7 @@ use super::kinds::{self, Dialect, Fate};
 use super::reader::put_length;
 use super::receiver::{Loss, Receiver};
 use super::value::read_value;
-use super::write::Form;
+use super::write::{EXACT_STREAM, Form};
 use super::writer::FileWriter;
 
 /// The length prefix with which the reader writes the element count of a part.
@@ -86,7 +86,9 @@ impl Converter {
         let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
         let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
-        if self.receiver.reads_type(number, self.dialect) {
+        // The writer has an older type for it, with the active times in an auxiliary field.
+        let has_older_form = self.receiver == Receiver::Lossless && number == EXACT_STREAM;
+        if self.receiver.reads_type(number, self.dialect) && !has_older_form {
             self.writer
                 .encoded_entry(db, key, expires_at_ms, number, body);
         } else if number == MODULE {

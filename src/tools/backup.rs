@@ -22,6 +22,9 @@ Writes quorate-DATE.rdb into the folder: keys, functions, users with their passw
 settings. Only its owner may read the file. `quorate verify` checks it, `quorate restore` creates a data
 directory from it, and Redis loads it too. The user needs +sync +replconf +info +acl|list +config|get.
 
+Of a partitioned cluster, each group's file goes into the subfolder slots-FIRST-LAST. That also needs
++cluster|slots.
+
 For scheduled backups, set backup-dir on a node.",
     define,
     run: Run::Parsed(run),
@@ -33,7 +36,7 @@ const ACL_SINCE: u32 = 6;
 fn define(command: Command) -> Command {
     let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
                   (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
-    let keep = "Remove older backups, so that N remain; not after one that ends with status 3";
+    let keep = "Remove older backups, so that N remain of each group; not after one that ends with status 3";
     with_server(command.args([
         word("FOLDER", folder),
         option("--from", "SERVER", "The server to back up").required(true),
@@ -49,23 +52,39 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let location = Location::at(&arguments.words[0])?;
     let mut omissions = Omissions::default();
-    let mut source = Source::connect(&arguments.endpoint(from)?, &mut omissions)?;
-    let metadata = metadata(&mut source, &mut omissions)?;
+    let mut written = Vec::new();
+    for mut source in Source::connect_all(&arguments.endpoint(from)?, &mut omissions)? {
+        let location = location.of_group(source.group.slots);
+        let name = write(&mut source, &location, &mut omissions);
+        written.push((location, name.map_err(|why| source.group.explain(why))?));
+    }
+    // An incomplete backup displaces no older one, unless the user accepts it.
+    omissions.conclude(arguments)?;
+    if let Some(keep) = keep {
+        for (location, name) in written {
+            location.keep(keep as usize, &name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes the backup of one group, and returns its name.
+fn write(
+    source: &mut Source,
+    location: &Location,
+    omissions: &mut Omissions,
+) -> Result<String, String> {
+    let metadata = metadata(source, omissions)?;
     let (name, mut target) = location.begin_backup()?;
     let path = location.path(&name);
     let named = |why: String| format!("{}: {why}", path.display());
     if source.sync(source.may_need_valkey_dialect())? >= AUX_VERSION {
         target = metadata.annotate(target);
     }
-    let copied = copy(&mut source, target, &mut omissions).map_err(named)?;
+    let copied = copy(source, target, omissions).map_err(named)?;
     let users = metadata.users.len();
     outln!("{}: {} keys, {users} users", path.display(), copied.keys);
-    // An incomplete backup displaces no older one, unless the user accepts it.
-    omissions.conclude(arguments)?;
-    match keep {
-        Some(keep) => Ok(location.keep(keep as usize, &name)?),
-        None => Ok(()),
-    }
+    Ok(name)
 }
 
 /// Asks for the users and the cluster-wide settings. A refusal is an omission.

@@ -1,13 +1,13 @@
 //! `quorate export`: a snapshot of a running node, a Redis or a Valkey, as an RDB file or as JSON lines.
 //!
 //! The server is always asked for a lossless file. For `--target` it is converted here, so that any server can be
-//! exported for any target.
+//! exported for any target. The snapshots of the groups of a partitioned cluster are joined into one file.
 
 use std::io::Write;
 
 use clap::Command;
 
-use crate::backup_store::{self, Copied, Output, Target};
+use crate::backup_store::{self, Copied, Output, SLOTS_FIELD, Target};
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
 use crate::resp_client::RespClient;
@@ -25,7 +25,8 @@ pub const TOOL: Tool = Tool {
     name: "export",
     summary: "Write a server's data as an RDB file or as JSON lines",
     details: "\
-Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.",
+Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.
+The groups of a partitioned cluster are read one after the other, into one file.",
     define,
     run: Run::Parsed(run),
 };
@@ -59,18 +60,22 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = format(arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
-    let mut source = Source::connect(&from, &mut omissions)?;
+    let mut sources = Source::connect_all(&from, &mut omissions)?;
+    let (is_partitioned, source) = (sources.len() > 1, &mut sources[0]);
     // Without the announcement a Valkey writes the dialect that Redis loads too.
     let version = source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect())?;
     // Our own header does not bound the types in the file.
     let loads_as_it_is =
         |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
     let exported = match format {
-        Format::Jsonl => write_jsonl(&mut source, target, &mut omissions),
+        Format::Jsonl => write_jsonl(&mut sources, target, &mut omissions),
         Format::Rdb(Some(receiver)) if !loads_as_it_is(receiver) => {
-            convert(&mut source, receiver, target, &mut omissions)
+            convert(&mut sources, receiver, target, &mut omissions)
         }
-        Format::Rdb(_) => copy(&mut source, target, &mut omissions),
+        Format::Rdb(None) if is_partitioned => {
+            convert(&mut sources, Receiver::Lossless, target, &mut omissions)
+        }
+        Format::Rdb(_) => copy(source, target, &mut omissions),
     };
     let exported = exported.map_err(|why| format!("{path}: {why}"))?;
     match is_stream {
@@ -115,14 +120,14 @@ pub fn copy(
 }
 
 fn convert(
-    source: &mut Source,
+    sources: &mut [Source],
     receiver: Receiver,
     target: Box<dyn Target>,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
     let mut converter = None;
     rewrite(
-        source,
+        sources,
         target,
         omissions,
         |item, dialect, out, omissions| {
@@ -150,49 +155,65 @@ fn first_line(code: &[u8]) -> String {
 }
 
 fn write_jsonl(
-    source: &mut Source,
+    sources: &mut [Source],
     target: Box<dyn Target>,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
     let mut writer = JsonWriter::default();
-    rewrite(source, target, omissions, |item, dialect, out, _| {
+    rewrite(sources, target, omissions, |item, dialect, out, _| {
         writer.write(item, dialect, out)
     })
 }
 
-/// Writes what `encode` appends for each item of the snapshot, [`Item::End`] included. Values that the reader cannot
-/// decode, such as those of modules, are omissions.
+/// Writes what `encode` appends for each item of the snapshots, as if they were one, [`Item::End`] included. The first
+/// has been requested. Values that the reader cannot decode, such as those of modules, are omissions.
 fn rewrite(
-    source: &mut Source,
+    sources: &mut [Source],
     mut target: Box<dyn Target>,
     omissions: &mut Omissions,
     mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
 ) -> Result<Copied, String> {
     let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
-    let mut reader: FileReader<&mut RespClient> =
-        FileReader::new(&mut source.link.remote).map_err(damaged)?;
-    let (dialect, mut progress) = (reader.dialect(), Progress::begin("exporting", 0));
-    let (mut out, mut written) = (Vec::new(), Copied::default());
-    loop {
-        let item = reader.next_item().map_err(damaged)?;
-        source.product.check(&item, omissions);
-        match item {
-            Item::Entry(entry) => written.keys += u64::from(!entry.continues),
-            Item::LeftOut(left_out) => omissions.add_key(left_out.what, left_out.db, left_out.key),
-            _ => {}
+    let mut progress = Progress::begin("exporting", 0);
+    let (mut out, mut written, last) = (Vec::new(), Copied::default(), sources.len() - 1);
+    for (index, source) in sources.iter_mut().enumerate() {
+        if index > 0 {
+            source
+                .sync(false)
+                .map_err(|why| source.group.explain(why))?;
         }
-        encode(&item, dialect, &mut out, omissions)?;
-        if item == Item::End || out.len() >= RDB_PART_BYTES {
-            target.write_all(&out).map_err(unwritable)?;
-            written.bytes += out.len() as u64;
-            out.clear();
+        let damaged = |damage| source.group.explain(damaged(damage));
+        let mut reader: FileReader<&mut RespClient> =
+            FileReader::new(&mut source.link.remote).map_err(damaged)?;
+        let dialect = reader.dialect();
+        loop {
+            let item = reader.next_item().map_err(damaged)?;
+            source.product.check(&item, omissions);
+            match item {
+                Item::Entry(entry) => written.keys += u64::from(!entry.continues),
+                Item::LeftOut(left_out) => {
+                    omissions.add_key(left_out.what, left_out.db, left_out.key)
+                }
+                Item::About(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
+                // The other groups have copies of the first group's functions.
+                Item::About(..) | Item::Library(_) if index > 0 => continue,
+                Item::End if index < last => break,
+                _ => {}
+            }
+            encode(&item, dialect, &mut out, omissions)?;
+            if item == Item::End || out.len() >= RDB_PART_BYTES {
+                target.write_all(&out).map_err(unwritable)?;
+                written.bytes += out.len() as u64;
+                out.clear();
+            }
+            if item == Item::End {
+                break;
+            }
+            progress.tell(written.keys, written.bytes);
         }
-        if item == Item::End {
-            target.finish().map_err(unwritable)?;
-            progress.end(written.keys, written.bytes);
-            return Ok(written);
-        }
-        progress.tell(written.keys, written.bytes);
     }
+    target.finish().map_err(unwritable)?;
+    progress.end(written.keys, written.bytes);
+    Ok(written)
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Command;
@@ -12,6 +12,7 @@ use crate::config::Durability;
 use crate::embed::Node;
 use crate::rdb::{Entry, Item, LeftOut};
 use crate::resp_client::{Endpoint, Url};
+use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;
@@ -22,6 +23,7 @@ use super::options::{flag, option, with_two_servers, word};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
 use super::pieces::{Piece, each_piece};
+use super::pipeline::Pipeline;
 use super::progress::Progress;
 use super::replay::Replay;
 use super::scan;
@@ -45,13 +47,13 @@ SOURCE is one of:
 };
 
 /// How long the target may be silent: a large value takes its time.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The auxiliary fields of an RDB file: name and value.
 pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 
-/// Runs on the node of a new directory after the keys have arrived, before its checkpoint.
-pub type Finish<'f> = dyn Fn(&Node, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
+/// Gets the node of a new directory after the keys have arrived, before its checkpoint.
+pub type Finish<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
 fn define(command: Command) -> Command {
     let flush = "If the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those\n\
@@ -71,17 +73,25 @@ fn define(command: Command) -> Command {
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let path = Path::new(&arguments.words[0]);
+    let open = || {
+        let (source, filter) = Source::open(arguments, path)?;
+        mention_users(source.aux());
+        if let Some(slots) = source.slots().iter().find(|one| **one != SlotRange::ALL) {
+            errln!("this file is one group of a partitioned cluster: it has slots {slots} only");
+        }
+        Ok((source, filter))
+    };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (Some(to), None) => {
             let target = arguments.endpoint(to)?;
-            let (mut source, filter) = Source::open(arguments, path)?;
-            mention_users(source.aux());
-            source.load(arguments, filter, &target)?.conclude(arguments)
+            let (mut source, filter) = open()?;
+            let bookmark = source.bookmark(arguments, &target);
+            let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
+            source
+                .load(arguments, loader, bookmark)?
+                .conclude(arguments)
         }
-        (None, Some(directory)) => into_directory(arguments, path, directory, &|_, aux, _| {
-            mention_users(aux);
-            Ok(())
-        }),
+        (None, Some(directory)) => into_directory(arguments, &open, directory, &|_, _, _| Ok(())),
         _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
@@ -98,7 +108,7 @@ fn mention_users(aux: &AuxFields) {
 /// After a [`Failure::Error`] no data is left in the directory.
 pub fn into_directory(
     arguments: &Arguments,
-    source: &Path,
+    open: &dyn Fn() -> Result<(Source, Filter), String>,
     directory: &str,
     finish: &Finish<'_>,
 ) -> Result<(), Failure> {
@@ -113,7 +123,7 @@ pub fn into_directory(
             "directory not empty: name a new directory, or import into the running node with --to";
         return Err(named(&text).into());
     }
-    let (mut source, filter) = Source::open(arguments, source)?;
+    let (mut source, filter) = open()?;
     // The path of a Unix socket must be short, and only this user may connect.
     let private = tempfile::Builder::new()
         .permissions(PermissionsExt::from_mode(0o700))
@@ -128,8 +138,10 @@ pub fn into_directory(
     let node = node.map_err(|error| named(&error))?;
     let load = || {
         node.ready().wait().map_err(|error| named(&error))?;
-        let mut omissions = source.load(arguments, filter, &Endpoint::parse(&socket)?)?;
-        finish(&node, source.aux(), &mut omissions)?;
+        let target = Endpoint::parse(&socket)?;
+        let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
+        let mut omissions = source.load(arguments, loader, None)?;
+        finish(&target, source.aux(), &mut omissions)?;
         // With a checkpoint, the first start has no log to replay.
         let saved = node.execute(["SAVE"]).wait();
         saved.map(|_| omissions).map_err(|error| named(&error))
@@ -156,7 +168,7 @@ fn clear(directory: &Path, keeps_directory: bool) {
 }
 
 /// A source that was checked as far as possible. Nothing has been written yet.
-enum Source {
+pub enum Source {
     Files(Vec<Input>, Box<Survey>),
     Live(Servers),
 }
@@ -183,30 +195,62 @@ impl Source {
         if is_address {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
-        let inputs = open_all(path)?;
+        Ok((Source::of_files(arguments, &[path.into()])?, filter))
+    }
+
+    /// Reads files to their ends.
+    ///
+    /// # Errors
+    /// One is missing, damaged or truncated.
+    pub fn of_files(arguments: &Arguments, paths: &[PathBuf]) -> Result<Source, String> {
+        let mut inputs = Vec::new();
+        for path in paths {
+            inputs.extend(open_all(path)?);
+        }
         let survey = Survey::of(&inputs)?;
         match &survey.truncation {
             Some(truncation) if !arguments.has(ALLOW_PARTIAL) => Err(format!(
                 "{truncation}; nothing was imported. {ALLOW_PARTIAL} imports what precedes it"
             )),
-            _ => Ok((Source::Files(inputs, Box::new(survey)), filter)),
+            _ => Ok(Source::Files(inputs, Box::new(survey))),
         }
     }
 
-    fn aux(&self) -> &AuxFields {
+    pub fn aux(&self) -> &AuxFields {
         match self {
             Source::Files(_, survey) => &survey.aux,
             Source::Live(_) => &[],
         }
     }
 
-    fn load(
+    /// The slots of each file.
+    pub fn slots(&self) -> &[SlotRange] {
+        match self {
+            Source::Files(_, survey) => &survey.slots,
+            Source::Live(_) => &[],
+        }
+    }
+
+    /// `None` if an import of it cannot be resumed.
+    fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {
+        match self {
+            Source::Files(inputs, survey) if !survey.has_commands => {
+                Bookmark::of(&inputs[0], &target.to_string(), arguments)
+            }
+            _ => None,
+        }
+    }
+
+    /// Writes its keys and functions to the target.
+    ///
+    /// # Errors
+    /// The source's or the loader's. The target may have a part of the keys then.
+    pub fn load(
         &mut self,
         arguments: &Arguments,
-        filter: Filter,
-        target: &Endpoint,
+        mut loader: Loader,
+        bookmark: Option<Bookmark>,
     ) -> Result<Omissions, String> {
-        let mut loader = Loader::new(target.connect(TIMEOUT)?, filter)?;
         let (inputs, survey) = match self {
             Source::Live(servers) => {
                 scan::copy(servers, &mut loader)?;
@@ -214,8 +258,6 @@ impl Source {
             }
             Source::Files(inputs, survey) => (inputs, survey),
         };
-        let bookmark = Bookmark::of(&inputs[0], &target.to_string(), arguments);
-        let bookmark = bookmark.filter(|_| !survey.has_commands && arguments.has("--to"));
         let resume_at = match &bookmark {
             Some(bookmark) if !arguments.has("--restart") => {
                 bookmark.resume_at(&inputs[0], &mut loader)?
@@ -255,7 +297,7 @@ fn load_files(
     let mut replay = Replay::new()?;
     let mut progress = Progress::begin("importing", survey.bytes);
     let (mut pieces, mut before, mut confirmed) = (0u64, 0, 0);
-    for input in inputs {
+    for (file, input) in inputs.iter().enumerate() {
         replay.begin_file();
         before += each_piece(input, &mut |piece, at| {
             pieces += u64::from(piece.is_counted());
@@ -279,6 +321,7 @@ fn load_files(
                         loader.entry(&Entry { db, ..entry }, dialect)?;
                     }
                 }
+                Piece::Item(Item::Library(_), _) if !survey.has_catalog(file) => {}
                 Piece::Item(Item::Library(code), _) if survey.has_commands => {
                     replay.library(code, loader)
                 }

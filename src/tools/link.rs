@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use crate::resp_client::{Endpoint, Info, Reply, RespClient};
+use crate::slot::SLOTS;
+
+/// First slot, last slot, host and port of the master.
+pub type SlotOwner = (usize, usize, String, u16);
 
 pub struct Link {
     pub endpoint: Endpoint,
@@ -42,6 +46,43 @@ impl Link {
     pub fn info(&mut self, section: &str) -> Result<Info, String> {
         self.ask(&["INFO", section]).map(Info)
     }
+
+    /// `CLUSTER SLOTS`, sorted by slot.
+    pub fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotOwner>, String> {
+        let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
+        let slots =
+            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.endpoint))?;
+        let ranges = slots.items().iter().map(|range| slot_range(range, seed));
+        let ranges: Option<Vec<SlotOwner>> = ranges.collect();
+        let mut ranges =
+            ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.endpoint))?;
+        ranges.sort();
+        Ok(ranges)
+    }
+}
+
+fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
+    let [start, end, master, ..] = range.items() else {
+        return None;
+    };
+    let [host, port, rest @ ..] = master.items() else {
+        return None;
+    };
+    let slot = |slot: &Reply| {
+        usize::try_from(slot.as_int()?)
+            .ok()
+            .filter(|slot| *slot < SLOTS)
+    };
+    let (start, end) = (slot(start)?, slot(end)?);
+    // A certificate names the host, not its address.
+    let name = rest.get(1).and_then(|more| more.field("hostname"));
+    let host = name.filter(|_| seed.tls.is_some()).unwrap_or(host).text();
+    let host = match &host[..] {
+        // The node does not know its own address.
+        "" | "?" => seed.host.clone(),
+        _ => host,
+    };
+    (start <= end).then_some((start, end, host, u16::try_from(port.as_int()?).ok()?))
 }
 
 /// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.

@@ -6,7 +6,7 @@ use crate::clock;
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Dialect, Entry, Form, LeftOut, read_value, seal, version_for, write_value};
 use crate::replicaof::append;
-use crate::resp_client::{Info, Reply, RespClient};
+use crate::resp_client::{Info, Reply};
 use crate::value::{EncodingLimits, Value, ValueRef};
 
 use super::filter::Filter;
@@ -33,8 +33,7 @@ pub struct Loader {
 impl Loader {
     /// # Errors
     /// The connection's.
-    pub fn new(remote: RespClient, filter: Filter) -> Result<Loader, String> {
-        let mut pipeline = Pipeline::new(remote);
+    pub fn new(mut pipeline: Pipeline, filter: Filter) -> Result<Loader, String> {
         Ok(Loader {
             evicted_before: evicted_keys(&mut pipeline)?,
             pipeline,
@@ -210,13 +209,21 @@ impl Loader {
         if !self.filter.wants_database(db) || !self.pipeline.select(db)? {
             return Ok(());
         }
+        for group in 0..self.pipeline.group_count() {
+            self.flush_group(group)?;
+        }
+        self.pipeline.check_groups()
+    }
+
+    fn flush_group(&mut self, group: usize) -> Result<(), String> {
         let Some(pattern) = self.filter.pattern() else {
-            return self.pipeline.call(&["FLUSHDB"])?.ok().map(drop);
+            let flushed = self.pipeline.call_group(group, &["FLUSHDB"])?;
+            return flushed.ok().map(drop);
         };
         let mut cursor = "0".to_string();
         loop {
             let scan = ["SCAN", &cursor, "MATCH", pattern, "COUNT", "1000"];
-            let page = self.pipeline.call(&scan)?.ok()?;
+            let page = self.pipeline.call_group(group, &scan)?.ok()?;
             let [next, keys] = page.items() else {
                 return Err("unexpected reply to SCAN".into());
             };
@@ -258,8 +265,9 @@ impl Loader {
 
 /// `None` if the user may not ask.
 fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
-    let info = pipeline.call(&["INFO", "stats"])?;
-    Ok(Info::of(&info).number("evicted_keys").ok())
+    let infos = pipeline.call_groups(&["INFO", "stats"])?;
+    let count = |info| Info::of(info).number("evicted_keys").ok();
+    Ok(infos.iter().map(count).sum())
 }
 
 /// Old files hold empty collections, which Redis skips too.

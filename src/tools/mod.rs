@@ -3,7 +3,7 @@
 //! | subcommand | what it does | file |
 //! |---|---|---|
 //! | `import` | loads files or a live server into a running cluster, or into a new directory | `import.rs` |
-//! | `restore` | loads a backup into a new directory | `restore.rs` |
+//! | `restore` | loads a backup into a new directory or an empty cluster | `restore.rs` |
 //! | `export` | writes a running server's data as an RDB file, or as JSON | `export.rs` |
 //! | `backup` | writes a backup to a folder or bucket, and prunes old ones | `backup.rs` |
 //! | `verify` | validates a file | `verify.rs` |
@@ -22,6 +22,7 @@
 //! - A file is validated to its end before any of it is written to the target.
 //! - What cannot be transferred is counted and named, and does not stop the rest. The exit status is then not 0
 //!   (`outcome.rs`).
+//! - A tool covers every group of a partitioned cluster (`groups.rs`), or fails.
 //! - A tool's `clap` definition is the one source of its parser, help, completions and man page. The server's own
 //!   arguments follow Redis' rules, which `clap` cannot express; `config` parses them.
 //! - All messages go through `output.rs`, which survives a closed pipe and redacts passwords.
@@ -39,6 +40,7 @@ mod difference;
 mod dump;
 mod export;
 mod filter;
+mod groups;
 mod import;
 mod input;
 mod json;

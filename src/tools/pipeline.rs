@@ -1,13 +1,18 @@
-//! Sends commands to a server in pipelined batches, and collects their errors.
+//! Sends commands to a server in pipelined batches, and collects their errors. In a partitioned cluster each
+//! command goes to the leader of its key's group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::time::Duration;
 
 use crate::limits::RDB_PART_BYTES;
 use crate::resp::encode_command;
 use crate::resp::{Args, Decoded, Decoder, parse_int};
-use crate::resp_client::{Reply, RespClient};
+use crate::resp_client::{Endpoint, Info, Reply, RespClient};
+use crate::slot::slot_of;
 
+use super::groups::{Group, own_slots};
+use super::link::Link;
 use super::outcome::Omissions;
 
 /// Batches that are sent before the first is answered: one is carried out while the next is made.
@@ -27,9 +32,16 @@ const FATAL: &[&str] = &[
     "UNCERTAIN",
 ];
 
-struct Batch {
+/// The commands of a batch that go to one group.
+#[derive(Clone, Default)]
+struct Share {
     bytes: Vec<u8>,
     commands: usize,
+}
+
+struct Batch {
+    /// By group.
+    shares: Vec<Share>,
     /// The database that is selected at its start.
     db: u64,
     /// How much of the file is done with once it is answered.
@@ -38,9 +50,12 @@ struct Batch {
 
 /// Sends commands in batches.
 pub struct Pipeline {
-    remote: RespClient,
-    bytes: Vec<u8>,
-    commands: usize,
+    /// In slot order. `remotes` and `shares` have an element for each.
+    groups: Vec<Group>,
+    remotes: Vec<RespClient>,
+    shares: Vec<Share>,
+    /// Of all `shares`.
+    bytes: usize,
     position: u64,
     under_way: VecDeque<Batch>,
     /// The selected database: now, and at the start of the batch that is being filled.
@@ -56,11 +71,32 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(remote: RespClient) -> Pipeline {
+    /// Connects to a server, or to all groups if it is a node of a partitioned cluster.
+    ///
+    /// # Errors
+    /// One cannot be reached, or the groups cannot be listed.
+    pub fn connect(seed: &Endpoint, timeout: Duration) -> Result<Pipeline, String> {
+        let mut link = Link::connect(seed.clone(), timeout)?;
+        let groups = Group::of_target(&mut link)?;
+        if groups.len() == 1 {
+            return Ok(Pipeline::new(groups, vec![link.remote]));
+        }
+        let connect = |group: &Group| {
+            let remote = group.endpoint.connect(timeout);
+            remote.map_err(|why| group.explain(why))
+        };
+        let remotes = groups.iter().map(connect).collect::<Result<_, _>>()?;
+        let mut pipeline = Pipeline::new(groups, remotes);
+        pipeline.check_groups()?;
+        Ok(pipeline)
+    }
+
+    fn new(groups: Vec<Group>, remotes: Vec<RespClient>) -> Pipeline {
         Pipeline {
-            remote,
-            bytes: Vec::new(),
-            commands: 0,
+            shares: vec![Share::default(); groups.len()],
+            groups,
+            remotes,
+            bytes: 0,
             position: 0,
             under_way: VecDeque::new(),
             db: 0,
@@ -70,6 +106,32 @@ impl Pipeline {
             refused_keys: 0,
             omissions: Omissions::default(),
         }
+    }
+
+    pub fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Checks that the groups still have their slots, so that a command sent to each has reached all keys.
+    ///
+    /// # Errors
+    /// One was split, or as [`Pipeline::push`].
+    pub fn check_groups(&mut self) -> Result<(), String> {
+        let infos = self.call_groups(&["INFO", "cluster"])?;
+        let mut groups = self.groups.iter().zip(infos);
+        groups.try_for_each(|(group, info)| {
+            own_slots(&Info::of(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
+        })
+    }
+
+    /// The index of the group that serves a key.
+    #[inline]
+    fn group_of(&self, key: &[u8]) -> usize {
+        if self.groups.len() == 1 {
+            return 0;
+        }
+        let slot = slot_of(key);
+        self.groups.partition_point(|group| group.slots.end <= slot)
     }
 
     /// Selects a database for the commands that follow. False if the server does not have it.
@@ -86,11 +148,16 @@ impl Pipeline {
             Some(false) => {}
             Some(true) => {
                 self.db = db;
-                self.push(&select)?;
+                (0..self.groups.len()).for_each(|group| self.append(group, &select));
             }
             // Not pipelined: after a refusal, the next commands would run in another database.
             None => {
-                let exists = self.call(&select)?.ok().is_ok();
+                let replies = self.call_groups(&select)?.into_iter();
+                let accepted = replies.filter_map(|reply| reply.ok().ok()).count();
+                let exists = accepted == self.groups.len();
+                if accepted > 0 && !exists {
+                    return Err(format!("SELECT {db} failed in some groups"));
+                }
                 self.databases.insert(db, exists);
                 if exists {
                     (self.db, self.batch_db) = (db, db);
@@ -100,16 +167,39 @@ impl Pipeline {
         Ok(db == self.db)
     }
 
-    /// Runs a command after all that were pushed, and returns its reply.
+    /// Runs a command after all that were pushed, and returns its reply. It goes to the first group, which has the
+    /// catalog that all share.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Reply, String> {
-        self.finish()?;
-        self.remote.call(args).map_err(broken)
+        self.call_group(0, args)
     }
 
-    /// As [`Pipeline::call`], for several commands in one round trip.
+    /// As [`Pipeline::call`], in the group with this index.
+    ///
+    /// # Errors
+    /// As [`Pipeline::push`].
+    pub fn call_group<A: AsRef<[u8]>>(
+        &mut self,
+        group: usize,
+        args: &[A],
+    ) -> Result<Reply, String> {
+        self.finish()?;
+        let reply = self.remotes[group].call(args);
+        reply.map_err(|error| self.groups[group].explain(broken(error)))
+    }
+
+    /// As [`Pipeline::call`], in every group.
+    ///
+    /// # Errors
+    /// As [`Pipeline::push`].
+    pub fn call_groups<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Vec<Reply>, String> {
+        let groups = 0..self.groups.len();
+        groups.map(|group| self.call_group(group, args)).collect()
+    }
+
+    /// As [`Pipeline::call`], for several commands in one round trip. Each is a name and a key.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
@@ -118,29 +208,39 @@ impl Pipeline {
         commands: impl Iterator<Item = [&'w [u8]; 2]>,
     ) -> Result<Vec<Reply>, String> {
         self.finish()?;
-        let (mut requests, mut count) = (Vec::new(), 0);
+        let (mut requests, mut order) = (vec![Vec::new(); self.groups.len()], Vec::new());
         for words in commands {
-            encode_command(&words, &mut requests);
-            count += 1;
+            let group = self.group_of(words[1]);
+            encode_command(&words, &mut requests[group]);
+            order.push(group);
         }
-        self.remote.send(&requests).map_err(broken)?;
-        (0..count)
-            .map(|_| self.remote.reply().map_err(broken))
-            .collect()
+        for (remote, requests) in self.remotes.iter_mut().zip(requests) {
+            remote.send(&requests).map_err(broken)?;
+        }
+        let reply = |group: usize| self.remotes[group].reply().map_err(broken);
+        order.into_iter().map(reply).collect()
     }
 
-    /// Sends a command, at the latest with the next [`Pipeline::call`].
+    /// Sends a command whose first argument is its only key, at the latest with the next [`Pipeline::call`].
     ///
     /// # Errors
     /// The connection's, or one of the server's that would come again and again.
     #[inline]
     pub fn push<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<(), String> {
-        encode_command(args, &mut self.bytes);
-        self.commands += 1;
-        match self.bytes.len() < RDB_PART_BYTES {
+        self.append(self.group_of(args[1].as_ref()), args);
+        match self.bytes < RDB_PART_BYTES {
             true => Ok(()),
             false => self.send(),
         }
+    }
+
+    #[inline]
+    fn append<A: AsRef<[u8]>>(&mut self, group: usize, args: &[A]) {
+        let share = &mut self.shares[group];
+        let before = share.bytes.len();
+        encode_command(args, &mut share.bytes);
+        share.commands += 1;
+        self.bytes += share.bytes.len() - before;
     }
 
     /// All up to this byte of the file was pushed.
@@ -162,16 +262,18 @@ impl Pipeline {
     }
 
     fn send(&mut self) -> Result<(), String> {
-        if self.commands == 0 {
+        if std::mem::take(&mut self.bytes) == 0 {
             return Ok(());
         }
         let batch = Batch {
-            bytes: std::mem::take(&mut self.bytes),
-            commands: std::mem::take(&mut self.commands),
+            shares: self.shares.iter_mut().map(std::mem::take).collect(),
             db: std::mem::replace(&mut self.batch_db, self.db),
             position: self.position,
         };
-        self.remote.send(&batch.bytes).map_err(broken)?;
+        for (group, share) in batch.shares.iter().enumerate() {
+            let sent = self.remotes[group].send(&share.bytes);
+            sent.map_err(|error| self.groups[group].explain(broken(error)))?;
+        }
         self.under_way.push_back(batch);
         match self.under_way.len() > UNDER_WAY_MAX {
             true => self.take_answers(),
@@ -183,9 +285,22 @@ impl Pipeline {
         let Some(batch) = self.under_way.pop_front() else {
             return Ok(());
         };
+        for (group, share) in batch.shares.iter().enumerate() {
+            let errors = self.read_errors(group, share.commands);
+            let errors = errors.map_err(|why| self.groups[group].explain(why))?;
+            self.record(share, batch.db, &errors)?;
+        }
+        if self.omissions.is_empty() {
+            self.confirmed = batch.position;
+        }
+        Ok(())
+    }
+
+    /// Reads `count` replies of a group, and returns the errors with their numbers.
+    fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
-        for number in 0..batch.commands {
-            let Some(error) = self.remote.skip_reply().map_err(broken)? else {
+        for number in 0..count {
+            let Some(error) = self.remotes[group].skip_reply().map_err(broken)? else {
                 continue;
             };
             if FATAL.iter().any(|code| error.starts_with(code)) {
@@ -193,16 +308,17 @@ impl Pipeline {
             }
             errors.push((number, error));
         }
-        self.record(&batch, &errors)?;
-        if self.omissions.is_empty() {
-            self.confirmed = batch.position;
-        }
-        Ok(())
+        Ok(errors)
     }
 
-    /// Names the keys of the commands that were refused, by their numbers in the batch.
-    fn record(&mut self, batch: &Batch, errors: &[(usize, String)]) -> Result<(), String> {
-        let (mut decoder, mut rest, mut db) = (Decoder::default(), &batch.bytes[..], batch.db);
+    /// Names the keys of the commands that were refused, by their numbers in a share that begins in `db`.
+    fn record(
+        &mut self,
+        share: &Share,
+        mut db: u64,
+        errors: &[(usize, String)],
+    ) -> Result<(), String> {
+        let (mut decoder, mut rest) = (Decoder::default(), &share.bytes[..]);
         let mut errors = errors.iter().peekable();
         for number in 0.. {
             let Some((_, next)) = errors.peek() else {

@@ -1,26 +1,34 @@
-//! `quorate restore`: a new data directory from a backup, with its users and cluster-wide settings.
+//! `quorate restore`: loads a backup, with its users and cluster-wide settings, into a new data directory or an empty
+//! cluster. The backup of a partitioned cluster is a file for each group.
 
 use std::path::{Path, PathBuf};
 
 use clap::Command;
 
-use crate::backup_store::{Location, Metadata};
+use crate::backup_store::{Location, Metadata, missing_slots};
 use crate::catalog::Catalog;
-use crate::embed::{Error, Node};
+use crate::limits::DATABASES;
+use crate::resp_client::{Endpoint, Reply};
+use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
-use super::import::{AuxFields, into_directory};
-use super::options::{option, without_server, word};
-use super::outcome::{Failure, Omissions};
-use super::output::outln;
+use super::filter::Filter;
+use super::import::{AuxFields, Source, TIMEOUT, into_directory};
+use super::loader::Loader;
+use super::options::{option, with_server, word};
+use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
+use super::output::{errln, outln};
+use super::pipeline::Pipeline;
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "restore",
-    summary: "Create a data directory from a backup",
+    summary: "Load a backup into a new data directory or an empty cluster",
     details: "\
-Creates a data directory from a backup, with its users and cluster-wide settings. Start a node on it; others
-join that node.",
+Loads a backup, with its users and cluster-wide settings. With --dir it creates a data directory: start a node
+on it; others join that node. With --to it fills a running cluster that has no keys, with any number of groups.
+
+The backup of a partitioned cluster is a file for each group. Together they must hold every slot exactly once.",
     define,
     run: Run::Parsed(run),
 };
@@ -29,74 +37,160 @@ join that node.",
 const FILE_ENDINGS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
 fn define(command: Command) -> Command {
-    let backup = "A file (also .gz or .zst), - for standard input, or a folder or s3://bucket/folder,\n\
-                  of which the newest backup is taken";
-    without_server(command.args([
-        word("BACKUP", backup),
-        option("--dir", "DIRECTORY", "The new data directory").required(true),
+    let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
+                  s3://bucket/folder, of which the newest backup of each group is taken";
+    let usage = "quorate restore [OPTIONS] <BACKUP>... --dir <DIRECTORY>\n       \
+                 quorate restore [OPTIONS] <BACKUP>... --to <SERVER>";
+    with_server(command.override_usage(usage).args([
+        word("BACKUP", backup).num_args(1..),
+        option("--dir", "DIRECTORY", "The new data directory"),
+        option("--to", "SERVER", "A node of the empty cluster"),
     ]))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let directory = arguments.required("--dir")?;
-    let backup = locate(&arguments.words[0])?;
-    into_directory(arguments, &backup, directory, &apply_metadata)
+    let open = || {
+        let mut paths = Vec::new();
+        for word in &arguments.words {
+            paths.extend(locate(word)?);
+        }
+        let source = Source::of_files(arguments, &paths)?;
+        check_coverage(source.slots(), paths.len(), arguments)?;
+        Ok((source, Filter::of(arguments)?))
+    };
+    match (arguments.value("--to"), arguments.value("--dir")) {
+        (None, Some(directory)) => into_directory(arguments, &open, directory, &apply_metadata),
+        (Some(to), None) => {
+            let target = arguments.endpoint(to)?;
+            let (mut source, filter) = open()?;
+            let mut pipeline = Pipeline::connect(&target, TIMEOUT)?;
+            check_empty(&mut pipeline).map_err(|why| format!("{target}: {why}"))?;
+            let loaded = source.load(arguments, Loader::new(pipeline, filter)?, None);
+            let mut omissions =
+                loaded.map_err(|why| format!("{why}, after FLUSHALL in every group"))?;
+            apply_metadata(&target, source.aux(), &mut omissions)?;
+            omissions.conclude(arguments)
+        }
+        _ => Err("exactly one of --dir and --to is required; see --help".into()),
+    }
 }
 
-/// The file itself, or the newest backup of a folder.
-fn locate(word: &str) -> Result<PathBuf, String> {
+/// Checks that the files of these many backups hold every slot once.
+fn check_coverage(
+    slots: &[SlotRange],
+    backups: usize,
+    arguments: &Arguments,
+) -> Result<(), String> {
+    // The files of a multi-part AOF are one backup.
+    let slots = if backups == 1 { &slots[..1] } else { slots };
+    let missing = missing_slots(slots).map_err(|twice| {
+        format!("two of the backups hold slots {twice}: name one for each group, all from the same side of a split")
+    })?;
+    for slots in missing {
+        if !arguments.has(ALLOW_PARTIAL) {
+            return Err(format!(
+                "no backup holds slots {slots}; nothing was restored. Name a file for each group, or one from \
+                 before the split; {ALLOW_PARTIAL} restores the other slots"
+            ));
+        }
+        errln!("left out: the keys of slots {slots}, which no backup holds");
+    }
+    Ok(())
+}
+
+fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
+    for db in 0..DATABASES as u64 {
+        if !pipeline.select(db)? {
+            continue;
+        }
+        for size in pipeline.call_groups(&["DBSIZE"])? {
+            if size.ok()?.as_int() != Some(0) {
+                return Err(format!(
+                    "database {db} is not empty; nothing was restored. `quorate import` adds to a cluster's keys"
+                ));
+            }
+        }
+    }
+    pipeline.check_groups()
+}
+
+/// The file itself, or the newest backup of each group in a folder.
+fn locate(word: &str) -> Result<Vec<PathBuf>, String> {
     let is_file = match Path::new(word).metadata() {
         Ok(found) => !found.is_dir(),
         Err(_) => FILE_ENDINGS.iter().any(|ending| word.ends_with(ending)),
     };
     if is_file || word == "-" {
-        return Ok(word.into());
+        return Ok(vec![word.into()]);
     }
     let location = Location::at(word)?;
-    let newest = location.backups()?.pop();
-    let newest = newest.ok_or_else(|| format!("{word}: no backup found"))?;
-    outln!("restoring {newest}");
-    Ok(location.path(&newest))
+    let newest = location.newest_of_each_group()?;
+    if newest.is_empty() {
+        return Err(format!("{word}: no backup found"));
+    }
+    for path in &newest {
+        let name = path.strip_prefix(location.path("")).unwrap_or(path);
+        outln!("restoring {}", name.display());
+    }
+    Ok(newest)
 }
 
-fn apply_metadata(node: &Node, aux: &AuxFields, omissions: &mut Omissions) -> Result<(), String> {
-    let Metadata { users, settings } = Metadata::from_fields(aux);
+fn apply_metadata(
+    target: &Endpoint,
+    aux: &AuxFields,
+    omissions: &mut Omissions,
+) -> Result<(), String> {
+    let Metadata {
+        mut users,
+        settings,
+    } = Metadata::from_fields(aux);
+    let node = &mut Pipeline::connect(target, TIMEOUT)?;
     let defaults = Catalog::default();
     for (name, value) in &settings {
         let mut known = defaults.settings();
         // A file must not set anything else, such as a path.
         let refused = match known.find(|(known, _)| known.as_bytes() == name) {
             None => Some("this build has no such cluster-wide setting".into()),
-            Some((_, default)) if default.as_bytes() == value => None,
+            Some(_) if has_setting(node, name, value)? => None,
             Some(_) => refusal(node, &[b"CONFIG", b"SET", name, value])?,
         };
         if let Some(why) = refused {
             omissions.add("setting", || format!("{}: {why}", name.escape_ascii()));
         }
     }
+    // The connection's own user comes last: the restored one may not be allowed to go on.
+    let own = target.user.as_deref().unwrap_or("default");
+    users.sort_by_key(|(name, _)| name == own.as_bytes());
     for (name, rules) in &users {
         let reset = [&b"ACL"[..], b"SETUSER", name, b"reset"];
         let rules = rules.split(|byte| *byte == b' ');
         let command: Vec<&[u8]> = reset.into_iter().chain(rules).collect();
         if let Some(why) = refusal(node, &command)? {
             // Otherwise the default user would stay as a new node has it: open to everybody.
-            refusal(node, &reset)?;
+            if let Some(why) = refusal(node, &reset)? {
+                let name = name.escape_ascii();
+                return Err(format!(
+                    "the keys are restored, but user {name} is not: {why}"
+                ));
+            }
             let reason = "rules of a user, who is disabled instead";
             omissions.add(reason, || format!("{}: {why}", name.escape_ascii()));
         }
     }
     match users.len() {
+        0 if target.password.is_some() => outln!("the backup has no users"),
         0 => outln!("the backup has no users: the default user needs no password"),
         count => outln!("{count} users restored"),
     }
     Ok(())
 }
 
+fn has_setting(node: &mut Pipeline, name: &[u8], value: &[u8]) -> Result<bool, String> {
+    let pair = node.call(&[b"CONFIG", &b"GET"[..], name])?;
+    Ok(pair.items().get(1).map(Reply::bytes) == Some(value))
+}
+
 /// Runs a command, and returns its error reply if it has one.
-fn refusal(node: &Node, command: &[&[u8]]) -> Result<Option<String>, String> {
-    match node.execute(command.iter().copied()).wait() {
-        Ok(_) => Ok(None),
-        Err(Error::Command(why)) => Ok(Some(why)),
-        Err(error) => Err(error.to_string()),
-    }
+fn refusal(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
+    Ok(node.call(command)?.ok().err())
 }

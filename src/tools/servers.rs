@@ -1,4 +1,5 @@
-//! Reads the keys of a live server, or of all masters of a Redis Cluster, with ordinary commands.
+//! Reads the keys of a live server, or of all masters of a Redis Cluster or a partitioned cluster, with ordinary
+//! commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +11,8 @@ use crate::resp_client::{Endpoint, Info, Reply};
 use crate::slot::{SLOTS, slot_of};
 
 use super::dump::{Dump, Found};
-use super::link::Link;
+use super::groups::own_slots;
+use super::link::{Link, SlotOwner};
 use super::outcome::Omissions;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,9 +25,6 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Databases that are probed with `SELECT` if `INFO` is forbidden.
 const PROBED_DATABASES_MAX: u64 = 4096;
 
-/// First slot, last slot, host and port of the master.
-type SlotRange = (usize, usize, String, u16);
-
 type Libraries = BTreeMap<String, Vec<u8>>;
 
 /// A standalone server, or the masters of a cluster.
@@ -33,7 +32,7 @@ pub struct Servers {
     seed: Endpoint,
     masters: Vec<Master>,
     /// Empty for a standalone server.
-    ranges: Vec<SlotRange>,
+    ranges: Vec<SlotOwner>,
     /// The index of each slot's master.
     owners: Vec<Option<usize>>,
     batch_keys: usize,
@@ -82,7 +81,7 @@ impl Servers {
             servers.masters.push(first);
             return Ok(servers);
         }
-        servers.ranges = first.slot_ranges(seed)?;
+        servers.ranges = first.link.slot_ranges(seed)?;
         servers.owners.fill(None);
         for (start, end, host, port) in &servers.ranges {
             let mut known = servers.masters.iter();
@@ -121,21 +120,34 @@ impl Servers {
     /// # Errors
     /// A connection's.
     pub fn check_coverage(&mut self, omissions: &mut Omissions) -> Result<(), String> {
+        let (seed, mut problems) = (&self.seed, BTreeSet::new());
         if self.ranges.is_empty() {
+            let link = &mut self.masters[0].link;
+            let info = Info::of(&link.call(&["INFO", "cluster"])?);
+            if link.is_cluster_node(info.is_cluster())? {
+                omissions.add_once(&format!("possibly keys of {seed}: it was split meanwhile"));
+            }
             return Ok(());
         }
-        let (seed, mut problems) = (&self.seed, BTreeSet::new());
         let unassigned = self.owners.iter().filter(|owner| owner.is_none()).count();
         if unassigned > 0 {
             problems.insert(format!("{unassigned} slots have no master"));
         }
-        for master in &mut self.masters {
+        for (index, master) in self.masters.iter_mut().enumerate() {
+            // A quorate node knows of its own group's split before the other groups do.
+            let own = own_slots(&Info::of(&master.link.call(&["INFO", "cluster"])?));
+            let mut owners = (0..).zip(&self.owners);
+            if own.is_some_and(|own| {
+                owners.any(|(slot, owner)| own.contains(slot) != (*owner == Some(index)))
+            }) {
+                problems.insert("slots have changed their master".into());
+            }
             let nodes = master.link.call(&["CLUSTER", "NODES"])?.text();
             if nodes.contains("->-") || nodes.contains("-<-") {
                 problems.insert("slots are being migrated".into());
             }
         }
-        if self.masters[0].slot_ranges(seed)? != self.ranges {
+        if self.masters[0].link.slot_ranges(seed)? != self.ranges {
             problems.insert("slots have changed their master".into());
         }
         for problem in problems {
@@ -424,41 +436,4 @@ impl Master {
         self.db = db;
         Ok(Selected::Yes)
     }
-
-    /// Sorted by slot.
-    fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotRange>, String> {
-        let slots = self.link.call(&["CLUSTER", "SLOTS"])?.ok();
-        let slots =
-            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.link.endpoint))?;
-        let ranges = slots.items().iter().map(|range| slot_range(range, seed));
-        let ranges: Option<Vec<SlotRange>> = ranges.collect();
-        let mut ranges = ranges
-            .ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.link.endpoint))?;
-        ranges.sort();
-        Ok(ranges)
-    }
-}
-
-fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotRange> {
-    let [start, end, master, ..] = range.items() else {
-        return None;
-    };
-    let [host, port, rest @ ..] = master.items() else {
-        return None;
-    };
-    let slot = |slot: &Reply| {
-        usize::try_from(slot.as_int()?)
-            .ok()
-            .filter(|slot| *slot < SLOTS)
-    };
-    let (start, end) = (slot(start)?, slot(end)?);
-    // A certificate names the host, not its address.
-    let name = rest.get(1).and_then(|more| more.field("hostname"));
-    let host = name.filter(|_| seed.tls.is_some()).unwrap_or(host).text();
-    let host = match &host[..] {
-        // The node does not know its own address.
-        "" | "?" => seed.host.clone(),
-        _ => host,
-    };
-    (start <= end).then_some((start, end, host, u16::try_from(port.as_int()?).ok()?))
 }

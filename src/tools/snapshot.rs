@@ -1,13 +1,18 @@
 //! Asks a server for a snapshot with `SYNC`, and finds out what the snapshot will lack.
 //!
-//! A user needs only `+sync +replconf`. Every other command here may be refused.
+//! A user needs only `+sync +replconf`, and `+cluster|slots` in a partitioned cluster. Every other command here may be
+//! refused.
 
 use std::time::Duration;
 
+use crate::backup_store::{SLOTS_FIELD, parse_slots};
+use crate::psync::SLOTS_QUERY;
 use crate::rdb::{FileReader, Item};
 use crate::resp_client::{Endpoint, Info, Reply, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
+use crate::slot::SlotRange;
 
+use super::groups::Group;
 use super::link::{Link, other_masters};
 use super::outcome::Omissions;
 
@@ -19,6 +24,9 @@ const VALKEY_RELEASE: &str = "9.2.0";
 
 /// Bytes of an RDB file's magic and version.
 const HEADER_BYTES: usize = 9;
+
+/// Bytes within which [`SLOTS_FIELD`] ends. Every snapshot of a quorate node is longer.
+const SLOTS_HEAD_BYTES: usize = 48;
 
 /// The RDB type of a stream without counters and active times.
 const PLAIN_STREAM: u8 = 15;
@@ -50,18 +58,35 @@ impl Product {
 pub struct Source {
     pub link: Link,
     pub product: Product,
+    pub group: Group,
     /// `None` if `INFO` was refused.
     info: Option<Info>,
 }
 
 impl Source {
-    /// Connects, and records the keys that the server's snapshot will not have.
+    /// Connects to the server, or to the leader of each group if it is a node of a partitioned cluster, in slot order.
+    /// Records the keys that their snapshots will not have.
     ///
     /// # Errors
-    /// The connection's.
-    pub fn connect(endpoint: &Endpoint, omissions: &mut Omissions) -> Result<Source, String> {
+    /// A connection's, or the groups cannot be listed.
+    pub fn connect_all(seed: &Endpoint, omissions: &mut Omissions) -> Result<Vec<Source>, String> {
+        let mut link = Link::connect(seed.clone(), TIMEOUT)?;
+        let slots = parse_slots(link.call(&["REPLCONF", SLOTS_QUERY, "?"])?.bytes());
+        if slots.unwrap_or_default() == SlotRange::ALL {
+            return Ok(vec![Source::new(link, Group::whole(seed), omissions)?]);
+        }
+        let connect = |group: &Group| {
+            let link = Link::connect(group.endpoint.clone(), TIMEOUT);
+            let source = link.and_then(|link| Source::new(link, group.clone(), omissions));
+            source.map_err(|why| group.explain(why))
+        };
+        Group::list(&mut link)?.iter().map(connect).collect()
+    }
+
+    fn new(link: Link, group: Group, omissions: &mut Omissions) -> Result<Source, String> {
         let mut source = Source {
-            link: Link::connect(endpoint.clone(), TIMEOUT)?,
+            link,
+            group,
             product: Product::Other,
             info: None,
         };
@@ -163,7 +188,7 @@ impl Source {
     /// Sends `SYNC` and returns the RDB version of the file that `link` then delivers.
     ///
     /// # Errors
-    /// The server refuses, or sends no file that this build reads.
+    /// The server refuses, sends no file that this build reads, or one with other slots than the group's.
     pub fn sync(&mut self, accepts_valkey_dialect: bool) -> Result<u16, String> {
         if accepts_valkey_dialect && self.product == Product::Other {
             // Redis refuses the option.
@@ -171,10 +196,20 @@ impl Source {
         }
         let named = |why: &dyn std::fmt::Display| format!("{}: {why}", self.link.endpoint);
         synchronize(&mut self.link.remote).map_err(|why| named(&why))?;
-        while self.link.remote.pending().len() < HEADER_BYTES {
+        let head_bytes = match self.product {
+            Product::Quorate => SLOTS_HEAD_BYTES,
+            _ => HEADER_BYTES,
+        };
+        while self.link.remote.pending().len() < head_bytes {
             self.link.remote.fill().map_err(|error| named(&error))?;
         }
-        let header = FileReader::new(&self.link.remote.pending()[..HEADER_BYTES]);
-        Ok(header.map_err(|damage| named(&damage))?.version())
+        let head = FileReader::new(&self.link.remote.pending()[..head_bytes]);
+        let mut head = head.map_err(|damage| named(&damage))?;
+        let slots = match head.next_item() {
+            Ok(Item::About(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
+            _ => SlotRange::ALL,
+        };
+        self.group.check_slots(slots)?;
+        Ok(head.version())
     }
 }

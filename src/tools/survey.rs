@@ -3,10 +3,12 @@
 use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::backup_store::{SLOTS_FIELD, parse_slots};
 use crate::command::{Reach, resolve, runs_script};
 use crate::limits::DATABASES;
 use crate::rdb::{Item, read_value};
 use crate::resp::{Args, parse_int};
+use crate::slot::SlotRange;
 use crate::value::EncodingLimits;
 
 use super::input::Input;
@@ -18,7 +20,10 @@ use super::progress::Progress;
 #[derive(Default)]
 pub struct Survey {
     pub bytes: u64,
+    /// The auxiliary fields of the file that [`Survey::has_catalog`].
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The slots of each file: all, unless it is the snapshot of a group.
+    pub slots: Vec<SlotRange>,
     pub has_commands: bool,
     /// How the last file ends, if too early.
     pub truncation: Option<String>,
@@ -50,7 +55,7 @@ impl Survey {
                 return Err(format!("{truncation}, and it is not the last file"));
             }
             survey.db = 0;
-            let mut has_checksum = true;
+            let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
             survey.bytes += each_piece(input, &mut |piece, at| {
                 pieces += u64::from(piece.is_counted());
                 progress.tell(pieces, survey.bytes + at);
@@ -59,7 +64,10 @@ impl Survey {
                         return Err(format!("{input}: a snapshot after the commands of an AOF"));
                     }
                     Piece::Item(Item::About(name, value), _) => {
-                        survey.aux.push((name.to_vec(), value.to_vec()));
+                        if name == SLOTS_FIELD.as_bytes() {
+                            slots = parse_slots(value).map_err(|why| format!("{input}: {why}"))?;
+                        }
+                        aux.push((name.to_vec(), value.to_vec()));
                     }
                     Piece::Item(..) => survey.has_snapshot = true,
                     Piece::NoChecksum => has_checksum = false,
@@ -71,12 +79,23 @@ impl Survey {
                 }
                 Ok(())
             })?;
+            survey.slots.push(slots);
+            if !aux.is_empty() && survey.has_catalog(survey.slots.len() - 1) {
+                survey.aux = aux;
+            }
             if !has_checksum {
                 decode_values(input)?;
             }
         }
         progress.end(pieces, survey.bytes);
         Ok(survey)
+    }
+
+    /// Whether the functions, users and settings of the file with this index count. Of several groups, the first has
+    /// the originals.
+    pub fn has_catalog(&self, file: usize) -> bool {
+        let start = self.slots[file].start;
+        self.slots.iter().all(|other| start <= other.start)
     }
 
     fn note(&mut self, args: Args<'_>) {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Command;
 
+use crate::backup_store::SLOTS_FIELD;
 use crate::limits::DATABASES;
 use crate::rdb::{Item, read_value};
 use crate::resp::parse_int;
@@ -72,6 +73,11 @@ fn check(
         }
         Piece::Item(Item::LeftOut(left_out), _) if is_loss(&left_out) => {
             omissions.add(left_out.what, || show_left_out(&left_out));
+            Ok(None)
+        }
+        Piece::Item(Item::About(name, slots), _) if name == SLOTS_FIELD.as_bytes() => {
+            let slots = slots.escape_ascii();
+            outln!("one group of a partitioned cluster: slots {slots} only");
             Ok(None)
         }
         Piece::Item(Item::Library(_), _) => Ok(Some("function library")),

@@ -18,6 +18,7 @@ use clap::Command;
 use crate::resp_client::{Endpoint, Reply};
 
 use super::arguments::Arguments;
+use super::groups::is_partitioned;
 use super::link::{Link, other_masters};
 use super::options::{option, with_two_servers, word};
 use super::outcome::{ALLOW_PARTIAL, Failure};
@@ -131,6 +132,11 @@ impl Cutover {
         {
             return Err("the source is a quorate node, whose pause does not hold for its whole cluster: stop its \
                         clients, run quorate compare, then REPLICAOF NO ONE at the target"
+                .into());
+        }
+        if is_partitioned(&self.target.info("cluster")?) {
+            return Err("the target is partitioned, and so cannot replicate a source: stop the source's writers, and \
+                        use quorate import"
                 .into());
         }
         let begun = Instant::now();

@@ -7,6 +7,7 @@ mod cutover;
 mod data;
 mod dropped;
 mod files;
+mod groups;
 mod hostile;
 mod imports;
 mod later_sources;
