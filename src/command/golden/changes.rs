@@ -264,7 +264,9 @@ fn every_write_tells_what_it_changed() {
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
         // What changes users alone touches no key.
         let is_of_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
-        let is_write = is_write && spec.handler.is_some() && is_of_keys;
+        // Keys that have moved to another group are dropped silently.
+        let is_silent = spec.id == crate::command::partition::DROP;
+        let is_write = is_write && spec.handler.is_some() && is_of_keys && !is_silent;
         told.contains(spec.name) != is_write
     });
     let differing: Vec<&str> = differing.map(|spec| spec.name).collect();

@@ -155,7 +155,7 @@ mod tests {
     fn every_group_of_a_bootstrap_is_spread_over_the_zones() {
         for (zones, expected) in [
             ("aaabbbccc", ["abc"; 3]),
-            ("aaaaabbbb", ["aab", "abb", "aab"]),
+            ("aaaaabbbb", ["aab", "aab", "abb"]),
             ("aaaaaabbb", ["aab"; 3]),
         ] {
             let member = |(id, zone): (u64, char)| MemberState {

@@ -180,9 +180,7 @@ pub async fn start_raft_on(
     kept: Kept,
     parker: Parker,
 ) -> Result<Raft, Fatal> {
-    let Kept {
-        log, meta, store, ..
-    } = kept;
+    let (log, meta, store) = (kept.log, kept.meta, kept.store);
     check_remembered(&meta, &*log, &store, config.dir())?;
     let catalog = CatalogKeeper::new(config)?;
     let address = membership::own_address(config)?;
@@ -198,10 +196,8 @@ pub async fn start_raft_on(
     let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
     let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
     state_machine.map.replace(stored_map(&meta));
-    let options = GroupOptions {
-        may_vote: !is_behind,
-        ..group_options(config, &own, is_new && beginning == Beginning::Alone)
-    };
+    let mut options = group_options(config, &own, is_new && beginning == Beginning::Alone);
+    options.may_vote = !is_behind;
     let transport = listen(config, own.id, address.is_some(), is_shared(layout)).await?;
     let (entries, way, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
     let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
