@@ -9,7 +9,7 @@ use crate::kit::{
 };
 
 /// On at least three of four shards.
-const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const KEYS: [&str; 6] = ["a", "b", "x", "d", "e", "f"];
 
 /// A writer gives all keys the same rising number. Whoever reads them one after the other never sees it fall, and
 /// `MGET` sees them equal.

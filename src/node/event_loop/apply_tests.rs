@@ -59,12 +59,12 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
 fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     const KEYS: u64 = 1000;
     const ENTRIES: u64 = 40;
-    assert_eq!(shard_of(slot_of(b"a"), 2), 1);
+    assert_eq!(shard_of(slot_of(b"x"), 2), 1);
     assert_eq!(shard_of(slot_of(b"b"), 2), 0);
     let mut engine = engine();
     for id in 1..=ENTRIES {
         let (own, mut command) = (format!("{{b}}{id}"), Vec::new());
-        let mut arguments = [&b"a"[..]; 2 * KEYS as usize];
+        let mut arguments = [&b"x"[..]; 2 * KEYS as usize];
         arguments[2] = own.as_bytes();
         let msetnx = by_name(b"msetnx").unwrap().id;
         mutation::write_slices(&mut command, msetnx, mutation::MANY, 0, &arguments);
