@@ -247,7 +247,7 @@ impl Stream {
         state.marks.clear();
         state.followed_ms = clock::now_ms();
         for one in &mut state.followers {
-            one.cut("this node installed a snapshot; full resync required");
+            one.cut("this node installed a snapshot, or its group was split; full resync required");
         }
         self.0.marked.notify_all();
     }
