@@ -1,4 +1,4 @@
-//! A rolling upgrade from release 1286908 under load, with rollbacks.
+//! A rolling upgrade from release 1286908 under load, with rollbacks, and a split after it.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -94,6 +94,29 @@ impl MixedCluster {
         self.await_writes();
     }
 
+    /// Adds three learners and splits the slots with them.
+    fn split(&self) -> [Node; 3] {
+        let ports = [(); 3].map(|()| free_port());
+        let learners = ports.map(|port| {
+            let line = format!(
+                "--port {port} --join 127.0.0.1:{} --join-as learner --cluster-secret rolling --cores 2",
+                self.ports[0]
+            );
+            let args: Vec<&str> = line.split(' ').chain(SMALL).collect();
+            let directory = self.home.path().join(port.to_string());
+            Node::start_prepared(program(), &directory, &args, |_| {})
+        });
+        let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
+        eventually("the split", || {
+            self.ask(1, &format!("RAFT SPLIT {addresses} SLOT 8192")) == Some(ok())
+        });
+        self.await_writes();
+        eventually("the drop of the other group's keys", || {
+            self.ask(0, "KEYS list:*").unwrap().elements().len() < 3
+        });
+        learners
+    }
+
     /// Starts a client that appends ascending numbers to a list, and returns the acknowledged ones.
     fn load(&self, node: usize) -> std::thread::JoinHandle<Vec<u64>> {
         let (port, progress) = (self.ports[node], Arc::downgrade(&self.progress));
@@ -126,7 +149,7 @@ impl MixedCluster {
 
 #[test]
 #[ignore = "long: builds release 1286908"]
-fn a_rolling_upgrade_with_rollbacks_keeps_every_write() {
+fn a_rolling_upgrade_with_rollbacks_and_a_split_keep_every_write() {
     let (old, new) = (&*binary("1286908"), program());
     let mut cluster = MixedCluster {
         nodes: [None, None, None],
@@ -151,6 +174,8 @@ fn a_rolling_upgrade_with_rollbacks_keeps_every_write() {
     for (node, binary) in [(1, new), (1, old), (0, old), (0, new), (1, new), (2, new)] {
         cluster.replace(node, binary);
     }
+    let _learners = cluster.split();
+    assert_eq!(cluster.ask(0, "GET restored"), Some(bulk("v")));
     cluster.progress = Arc::default();
     for (list, client) in clients.into_iter().enumerate() {
         let acknowledged = client.join().unwrap();
