@@ -1,11 +1,13 @@
 //! Reports a node's promises to the simulator at the moment they are made (feature `sim` only).
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
+use openraft::EntryPayload;
 use openraft::raft::VoteRequest;
 
-use super::codec;
-use super::types::{LogId, Types, Vote};
+use super::types::{self, LogId, Types, Vote};
+use super::{codec, group_of};
 use crate::log::{Position, Record};
 use crate::rt::sim::{self, Bug};
 
@@ -20,12 +22,24 @@ pub enum Promise {
     Committed(Position),
     /// Reads that arrived when `committed` was committed somewhere may run at `index`.
     ReadIndex { committed: Position, index: u64 },
+    /// A shard that has applied the log up to `index` runs a command on `slot`, in the name of `group`.
+    Serves { group: u16, slot: u16, index: u64 },
+}
+
+/// What a membership entry says, by address.
+#[derive(Debug)]
+pub struct Members {
+    /// Two sets while votes change hands.
+    pub voters: Vec<Vec<String>>,
+    /// The learners that leave in a split, each with its new group.
+    pub leaving: Vec<(String, u16)>,
 }
 
 type Observer = Box<dyn Fn(Promise)>;
 
 thread_local! {
-    static COMMITTED: Cell<Option<Position>> = const { Cell::new(None) };
+    /// By group.
+    static COMMITTED: RefCell<BTreeMap<u16, Position>> = const { RefCell::new(BTreeMap::new()) };
     static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
@@ -41,9 +55,26 @@ pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
     Some((leader.term, leader.node_id))
 }
 
-/// Runs `round`, which finds a read index, and reports its result.
-pub async fn read_round(round: impl Future<Output = Option<u64>>) -> Option<u64> {
-    let committed = COMMITTED.get();
+/// `None` unless `record` is a membership entry.
+pub fn decode_members(record: &Record) -> Option<Members> {
+    let EntryPayload::Membership(membership) = types::entry(record.clone()).ok()?.payload else {
+        return None;
+    };
+    let address = |id| Some(membership.get_node(id)?.addr.clone());
+    let sets = membership.get_joint_config().iter();
+    let nodes = membership.nodes();
+    let leaving = nodes.filter_map(|(_, node)| Some((node.addr.clone(), node.leaves_for?)));
+    Some(Members {
+        voters: sets
+            .map(|ids| ids.iter().filter_map(address).collect())
+            .collect(),
+        leaving: leaving.collect(),
+    })
+}
+
+/// Runs `round`, which finds a read index of `group`, and reports its result.
+pub async fn read_round(group: u16, round: impl Future<Output = Option<u64>>) -> Option<u64> {
+    let committed = COMMITTED.with_borrow(|all| all.get(&group).copied());
     let index = round.await?;
     if let Some(committed) = committed {
         report(Promise::ReadIndex { committed, index });
@@ -51,9 +82,12 @@ pub async fn read_round(round: impl Future<Output = Option<u64>>) -> Option<u64>
     Some(index)
 }
 
-pub(super) fn report(promise: Promise) {
+pub(crate) fn report(promise: Promise) {
     if let Promise::Committed(last) = promise {
-        COMMITTED.set(COMMITTED.get().max(Some(last)));
+        COMMITTED.with_borrow_mut(|all| {
+            let newest = all.entry(group_of(last.term)).or_insert(last);
+            *newest = last.max(*newest);
+        });
     }
     OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(promise)));
 }

@@ -278,6 +278,8 @@ impl Shard {
         others: &mut [Keyspace],
         host: &mut impl Host,
     ) {
+        #[cfg(feature = "sim")]
+        self.report_served(command);
         let spec = command.spec;
         match spec.waits.is_some() || (self.waiting.is_anybody() && self.may_end_waits(command)) {
             true => self.execute_among_waiters(command, others, host),

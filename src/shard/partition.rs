@@ -107,6 +107,27 @@ impl Shard {
     }
 }
 
+#[cfg(feature = "sim")]
+impl Shard {
+    /// Tells the simulator the slot of a command that is about to run.
+    pub(super) fn report_served(&mut self, command: &Command<'_>) {
+        use crate::raft::probe::{Promise, report};
+        let none = SlotRange { start: 0, end: 0 };
+        if let Some(Placement::Slot(slot)) = self.misplaced(command, none) {
+            let (group, index) = (self.catalog.slots().start, self.applied);
+            report(Promise::Serves { group, slot, index });
+        }
+    }
+
+    /// The slots that it serves. `None` while a split or a bootstrap is unfinished, or has left a key behind.
+    pub fn settled_slots(&self) -> Option<SlotRange> {
+        let (catalog, slots) = (&self.catalog, self.catalog.slots());
+        let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
+        let is_clean = entries.all(|entry| slots.contains(slot_of(entry.key())));
+        (is_clean && !catalog.has_unowned_keys() && catalog.planned_groups() == 1).then_some(slots)
+    }
+}
+
 fn placement_of(waiter: &Waiter) -> Placement {
     let mut spans = Vec::new();
     let head = mutation::head(&waiter.command);

@@ -7,6 +7,7 @@ use adya::{Valid, Workload};
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use crate::history::{Event, Kind, check, lines};
+use crate::pipelines;
 use crate::record::{Act, Given, History, Popped, Single};
 
 /// One key: a text, or a queue as the text of its elements.
@@ -128,6 +129,7 @@ pub fn given(given: &[Given]) -> Result<(), String> {
 
 /// Whether all that was recorded fits one order of events in real time.
 pub fn all(history: &History) -> Result<(), String> {
+    pipelines::check(&history.piped.borrow(), &history.piped_texts.borrow())?;
     singles(&history.singles.borrow())?;
     singles(&history.queues.borrow()).map_err(|why| format!("a queue: {why}"))?;
     given(&history.given.borrow())?;

@@ -26,7 +26,12 @@ use crate::reply::Reply;
 /// How a run is set up.
 #[derive(Debug, Clone)]
 pub struct Setup {
+    /// All machines: the founders, then three for each split.
     pub nodes: u64,
+    /// The groups that the founders divide themselves into at bootstrap.
+    pub groups: u64,
+    /// For each split, the cohort whose group it splits. The founders are cohort 0, the first split's learners 1.
+    pub splits: &'static [usize],
     pub cores: usize,
     pub dedicated: bool,
     pub durability: &'static str,
@@ -34,7 +39,7 @@ pub struct Setup {
     pub reads_by_lease: bool,
     /// Memory is full from the start: all that comes needs room, which keys with an expiry make.
     pub is_full: bool,
-    /// The last machine's node is a witness.
+    /// The last founder's node is a witness.
     pub has_witness: bool,
     /// The first machines, more than half of them, are one zone, the others another one.
     pub has_zones: bool,
@@ -53,11 +58,35 @@ impl Setup {
     pub fn is_durable(&self) -> bool {
         matches!(self.durability, "high" | "all")
     }
+
+    pub fn is_partitioned(&self) -> bool {
+        self.groups > 1 || !self.splits.is_empty()
+    }
+
+    fn founders(&self) -> u64 {
+        self.nodes - 3 * self.splits.len() as u64
+    }
+}
+
+pub fn address(machine: u64) -> String {
+    format!("10.0.0.{machine}:7000")
+}
+
+/// The machine at an address.
+pub fn number_at(address: &str) -> u64 {
+    let number = address.split(['.', ':']).nth(3);
+    number.and_then(|one| one.parse().ok()).expect(address)
 }
 
 /// One machine.
 pub struct Machine {
     pub number: u64,
+    /// See [`Setup::splits`].
+    pub cohort: usize,
+    /// It is not started until its split is due.
+    pub is_spare: Cell<bool>,
+    /// The latest group that its node was seen in.
+    pub group: Cell<u16>,
     pub disk: Rc<Disk>,
     checkpoint_db: RefCell<Arc<CheckpointDb>>,
     meta: Rc<MetaDisk>,
@@ -91,12 +120,15 @@ pub struct Cluster {
 impl Cluster {
     pub fn new(setup: Setup) -> Rc<Cluster> {
         let entries = Rc::new(Entries::default());
-        let machine = |number| {
+        let machine = |number: u64| {
             let disk = Disk::new(entries.clone(), setup.log_cache_entries);
             let meta = Rc::new(MetaDisk::default());
             meta.is_unsynced.set(setup.votes_unsynced);
             Rc::new(Machine {
                 number,
+                cohort: number.saturating_sub(setup.founders()).div_ceil(3) as usize,
+                is_spare: Cell::new(number > setup.founders()),
+                group: Cell::new(0),
                 disk,
                 checkpoint_db: RefCell::default(),
                 meta,
@@ -105,7 +137,7 @@ impl Cluster {
                 desks: RefCell::default(),
                 starts: Cell::new(0),
                 joins: Cell::new(false),
-                is_witness: setup.has_witness && number == setup.nodes,
+                is_witness: setup.has_witness && number == setup.founders(),
                 is_away: Cell::new(false),
                 pauses: Cell::new(0),
                 wiped_checkpoint: Cell::new(None),
@@ -135,13 +167,40 @@ impl Cluster {
         &self.machines[place]
     }
 
+    pub fn cohort(&self, cohort: usize) -> Vec<Rc<Machine>> {
+        let machines = self.machines.iter().filter(|one| one.cohort == cohort);
+        machines.cloned().collect()
+    }
+
+    /// The machines that are or will be the voters of `machine`'s group.
+    pub fn fellows(&self, machine: &Machine) -> Vec<Rc<Machine>> {
+        let mut fellows = self.cohort(machine.cohort);
+        if self.setup.groups > 1 {
+            let group = |one: &Machine| self.entries.splits.destination(one.number);
+            fellows.retain(|one| group(one) == group(machine));
+        }
+        fellows
+    }
+
+    /// The [fellows](Cluster::fellows) of some machine.
+    pub fn any_group(&self) -> Vec<Rc<Machine>> {
+        match self.setup.is_partitioned() {
+            true => self.fellows(self.any()),
+            false => self.machines.clone(),
+        }
+    }
+
+    /// Whether `machine` has joined for a split, and its group has yet to begin.
+    pub fn is_learner(&self, machine: &Machine) -> bool {
+        machine.cohort > 0 && !self.entries.splits.has_forked(machine.number)
+    }
+
     pub fn alarm(&self, why: String) {
         self.alarm.borrow_mut().get_or_insert(why);
     }
 
     fn config(&self, machine: &Machine) -> Config {
-        let address = |number: u64| format!("10.0.0.{number}:7000");
-        let all: Vec<String> = (1..=self.setup.nodes).map(address).collect();
+        let all: Vec<String> = (1..=self.setup.founders()).map(address).collect();
         let mut line = format!(
             "--dir /nowhere --port 7000 --bind 10.0.0.{} --cluster-secret known --durability {}",
             machine.number, self.setup.durability
@@ -159,18 +218,23 @@ impl Cluster {
             line += " --witness yes";
         }
         if self.setup.has_zones {
-            let is_large = machine.number <= self.setup.nodes / 2 + 1;
+            let is_large = machine.number <= self.setup.founders() / 2 + 1;
             line += if is_large {
                 " --zone large"
             } else {
                 " --zone small"
             };
         }
-        if machine.joins.get() {
+        if machine.cohort > 0 {
+            let parent = self.cohort(self.setup.splits[machine.cohort - 1]);
+            let members: Vec<String> = parent.iter().map(|one| address(one.number)).collect();
+            line += &format!(" --join {} --join-as learner", members.join(","));
+        } else if machine.joins.get() {
             let others = all.iter().filter(|one| **one != address(machine.number));
             line += &format!(" --join {}", others.cloned().collect::<Vec<_>>().join(","));
         } else {
             line += &format!(" --cluster-peers {} --expect {}", all.join(","), all.len());
+            line += &format!(" --groups {}", self.setup.groups);
         }
         let args: Vec<String> = line.split(' ').map(String::from).collect();
         match Config::from_args(&args) {
@@ -179,8 +243,11 @@ impl Cluster {
         }
     }
 
-    /// Starts the node of a machine that runs none.
+    /// Starts the node of a machine that runs none, unless it is a spare.
     pub fn start(self: &Rc<Self>, machine: &Rc<Machine>) {
+        if machine.is_spare.get() {
+            return;
+        }
         assert!(machine.process.get().is_none());
         let (cluster, started) = (self.clone(), machine.clone());
         machine.starts.set(machine.starts.get() + 1);
@@ -281,6 +348,7 @@ impl Cluster {
         let Some(running) = machine.running() else {
             return;
         };
+        machine.group.update(|seen| seen.max(running.group_id()));
         let failure = running.state().failure;
         let failure = failure.filter(|_| !machine.disk.has_failed());
         let disks = durability::check_disks(self, machine).err();
@@ -326,7 +394,8 @@ impl Machine {
     /// Whether its log or its checkpoint has the entry, see [`Disk::has`].
     pub fn has(&self, at: Position, synced: bool) -> bool {
         let checkpoint = || self.checkpoint_end().max(self.wiped_checkpoint.get());
-        self.disk.has(at, synced) || checkpoint().is_some_and(|end| end.index >= at.index)
+        let covers = |end: Position| self.disk.entries.is_covered(at, end);
+        self.disk.has(at, synced) || checkpoint().is_some_and(covers)
     }
 
     /// Index of its newest checkpoint, unless another node sent that.
@@ -392,7 +461,7 @@ impl Machine {
 
 /// A client's connection to a process.
 pub struct Session {
-    machine: Rc<Machine>,
+    pub machine: Rc<Machine>,
     start: u64,
     core: usize,
     desk: std::rc::Weak<RefCell<Desk>>,
@@ -418,18 +487,35 @@ impl Session {
     /// # Errors
     /// Why none came.
     pub async fn ask_all(&self, requests: &[String], patience: Duration) -> Result<Reply, String> {
-        let closed = || "the connection was closed".to_string();
-        let last = {
-            let desk = self.desk.upgrade().ok_or_else(closed)?;
-            let mut desk = desk.borrow_mut();
-            let asked = requests.iter().map(|request| desk.ask(self.id, request));
-            asked.last().expect("a request")
+        let last = self.send(requests).pop().expect("a request");
+        self.receive(last, patience).await
+    }
+
+    /// Sends `requests` at once.
+    pub fn send(&self, requests: &[String]) -> Vec<oneshot::Receiver<Reply>> {
+        let Some(desk) = self.desk.upgrade() else {
+            return requests.iter().map(|_| oneshot::channel().1).collect();
         };
+        let ask = |request: &String| desk.borrow_mut().ask(self.id, request);
+        let replies = requests.iter().map(ask).collect();
         if self.machine.starts.get() == self.start
             && let Some(running) = self.machine.running()
         {
             running.wake(self.core);
         }
+        replies
+    }
+
+    /// Waits for one of the replies to [`Session::send`].
+    ///
+    /// # Errors
+    /// Why it did not come.
+    pub async fn receive(
+        &self,
+        reply: oneshot::Receiver<Reply>,
+        patience: Duration,
+    ) -> Result<Reply, String> {
+        let closed = || "the connection was closed".to_string();
         // The timeout restarts if the process was suspended meanwhile.
         let timer = std::pin::pin!(async {
             let mut pauses = None;
@@ -437,7 +523,7 @@ impl Session {
                 rt::sleep(patience).await;
             }
         });
-        match select(last, timer).await {
+        match select(reply, timer).await {
             Either::Left((reply, _)) => reply.map_err(|_dropped| closed()),
             Either::Right(_) => Err(format!("no reply within {patience:?}")),
         }

@@ -91,7 +91,7 @@ pub struct Disk {
     /// crash or a wipe removes stays here: an acknowledgement of it may still be in flight.
     stored: RefCell<BTreeMap<Position, bool>>,
     truncated: RefCell<BTreeSet<Position>>,
-    entries: Rc<Entries>,
+    pub entries: Rc<Entries>,
     /// How many written entries a log keeps in memory; older ones are read from disk.
     cache_entries: usize,
 }

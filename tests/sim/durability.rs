@@ -7,24 +7,31 @@
 //! - a client's write is answered only when a quorum has it, at the durability that the client asked for;
 //! - no other entry is ever committed at the index of a durable one;
 //! - a read index covers every durable entry that was committed before the read.
+//!
+//! After a split, indexes repeat: each of these holds within a group, whose log begins with that of its parent.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate::log::{Position, Record};
-use quorate::raft::probe::{self, Promise};
+use quorate::raft::group_of;
+use quorate::raft::probe::{self, Members, Promise};
 use quorate::rt::sim;
+use quorate::slot::slot_of;
 
-use crate::cluster::{Cluster, Machine};
+use crate::cluster::{Cluster, Machine, number_at};
 use crate::nemesis::all_are_voters;
+use crate::ownership::Splits;
 
 /// Every entry that any leader has created, and which of them are committed.
 #[derive(Default)]
 pub struct Entries {
     created: RefCell<BTreeMap<Position, Entry>>,
-    /// By index.
-    committed: RefCell<Vec<Position>>,
+    /// By group and index.
+    committed: RefCell<BTreeMap<u16, Vec<Position>>>,
+    memberships: RefCell<BTreeMap<Position, Members>>,
+    pub splits: Splits,
     /// A forced recovery has shrunk the cluster, and it has not grown back yet.
     pub is_recovering: Cell<bool>,
 }
@@ -35,6 +42,8 @@ struct Entry {
     previous: Option<Position>,
     /// The last entry up to this one that has to be synced.
     last_synced: Option<Position>,
+    /// The last membership entry up to this one.
+    membership: Option<Position>,
 }
 
 impl Entries {
@@ -42,14 +51,75 @@ impl Entries {
     pub fn appended(&self, mut previous: Option<Position>, records: &[Record]) {
         let mut created = self.created.borrow_mut();
         for record in records {
-            let inherited = previous.and_then(|at| created.get(&at)?.last_synced);
+            let before = previous.and_then(|at| created.get(&at));
+            let inherited = before.and_then(|entry| entry.last_synced);
+            let membership = before.and_then(|entry| entry.membership);
             created.entry(record.position).or_insert_with(|| Entry {
                 record: record.clone(),
                 previous,
                 last_synced: record.sync.then_some(record.position).or(inherited),
+                membership: self.note_members(previous, membership, record),
             });
             previous = Some(record.position);
         }
+    }
+
+    /// The membership entry that is in effect from the new `record` on; `old` was until then.
+    fn note_members(
+        &self,
+        previous: Option<Position>,
+        old: Option<Position>,
+        record: &Record,
+    ) -> Option<Position> {
+        let Some(members) = probe::decode_members(record) else {
+            return old;
+        };
+        let (mut all, at) = (self.memberships.borrow_mut(), record.position);
+        if let Some((previous, old)) = previous.zip(old) {
+            self.splits.appended(previous, &all[&old], at, &members);
+        }
+        all.insert(at, members);
+        Some(at)
+    }
+
+    /// The entry at `index` of the log that ends at `last`.
+    fn at_index(&self, last: Position, index: u64) -> Position {
+        let created = self.created.borrow();
+        let mut log = std::iter::successors(Some(last), |at| created[at].previous);
+        log.find(|at| at.index == index)
+            .expect("a log has no holes")
+    }
+
+    /// Whether a checkpoint that ends at `end` includes the committed entry `at`.
+    pub fn is_covered(&self, at: Position, end: Position) -> bool {
+        let is_same_group = group_of(at.term) == group_of(end.term);
+        end.index >= at.index && (is_same_group || self.at_index(end, at.index) == at)
+    }
+
+    /// Whether `holders` are a quorum of a membership that may commit `at`: its own, or a later one of its group.
+    fn is_quorum(&self, at: Position, holders: &[u64]) -> bool {
+        let own = self.created.borrow()[&at].membership;
+        let is_majority = |voters: &Vec<String>| {
+            let have = voters
+                .iter()
+                .filter(|one| holders.contains(&number_at(one)));
+            have.count() > voters.len() / 2
+        };
+        self.memberships.borrow().iter().any(|(from, members)| {
+            let is_later = *from > at && group_of(from.term) == group_of(at.term);
+            (Some(*from) == own || is_later) && members.voters.iter().all(is_majority)
+        })
+    }
+
+    /// Whether `machine` is a voter from `at` on, for as long as the group of `at` has a log.
+    fn is_voter(&self, at: Position, machine: &Machine) -> bool {
+        let own = self.created.borrow()[&at].membership.unwrap_or(at);
+        let memberships = self.memberships.borrow();
+        let mut sets = memberships
+            .range(own..)
+            .filter(|(from, _)| group_of(from.term) == group_of(at.term))
+            .flat_map(|(_, members)| &members.voters);
+        sets.all(|voters| voters.iter().any(|one| number_at(one) == machine.number))
     }
 
     /// What a log that is acknowledged up to `last` has to have: positions, and whether synced.
@@ -61,6 +131,7 @@ impl Entries {
     /// Extends the committed log to `last`. `Ok(false)` if it has that entry already.
     fn commit(&self, last: Position) -> Result<bool, String> {
         let (created, mut committed) = (self.created.borrow(), self.committed.borrow_mut());
+        let committed = committed.entry(group_of(last.term)).or_default();
         let is_new = |at: &Position| committed.get(at.index as usize) != Some(at);
         let chain = std::iter::successors(Some(last), |at| created[at].previous);
         let new: Vec<Position> = chain.take_while(is_new).collect();
@@ -77,9 +148,11 @@ impl Entries {
         Ok(true)
     }
 
-    /// The committed entry that contains the end of `marker`, which may span two of them.
-    fn find(&self, marker: &str) -> Option<Position> {
+    /// The committed entry that contains the end of `marker`, which may span two of them, in the log of the group that
+    /// has `slot`.
+    fn find(&self, slot: u16, marker: &str) -> Option<Position> {
         let (created, committed) = (self.created.borrow(), self.committed.borrow());
+        let (_, committed) = committed.range(..=slot).next_back()?;
         let payload = |at: Position| &created[&at].record.payload[..];
         let found = committed.windows(2).rfind(|pair| {
             let before = payload(pair[0]);
@@ -99,8 +172,19 @@ pub fn watch(cluster: &Rc<Cluster>) {
             return;
         };
         let machine = cluster.machine(sim::current().machine);
-        if let Err(why) = check(&cluster, machine, promise) {
-            cluster.alarm(format!("durability: node {} {why}", machine.number));
+        let (entries, node) = (&cluster.entries, machine.number);
+        if let Promise::Committed(last) = promise {
+            let at_index = |index| entries.at_index(last, index);
+            entries.splits.commit(node, last, at_index);
+        }
+        if let Promise::Serves { group, slot, index } = promise {
+            if let Err(why) = entries.splits.check(node, group, slot, index) {
+                cluster.alarm(format!("ownership: node {node} {why}"));
+            }
+        } else if cluster.setup.checks_disks
+            && let Err(why) = check(&cluster, machine, promise)
+        {
+            cluster.alarm(format!("durability: node {node} {why}"));
         }
     });
 }
@@ -111,7 +195,7 @@ fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), S
         Promise::Vote(vote) if machine.durable_vote() < Some(vote) => {
             Err(format!("answered for vote {vote:?} before saving it"))
         }
-        Promise::Vote(_) => Ok(()),
+        Promise::Vote(_) | Promise::Serves { .. } => Ok(()),
         Promise::ReadIndex { committed, index } => {
             match entries
                 .owed(committed)
@@ -149,20 +233,27 @@ fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), Str
     };
     let holders = cluster.machines.iter().filter(|one| one.has(at, synced));
     let holders: Vec<u64> = holders.map(|one| one.number).collect();
-    match holders.len() >= quorum {
+    let is_quorum = match cluster.setup.is_partitioned() {
+        true => cluster.entries.is_quorum(at, &holders),
+        false => holders.len() >= quorum,
+    };
+    match is_quorum {
         true => Ok(()),
         false => Err(format!("{at:?}, which is only on disks {holders:?}")),
     }
 }
 
-/// A client has just been answered for the write of `marker` at `level`.
-pub fn check_reply(cluster: &Cluster, marker: &str, level: &str) {
-    let checked = cluster.entries.find(marker);
+/// A client has just been answered for the write of `marker` to `key` at `level`.
+pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str) {
+    let checked = cluster.entries.find(slot_of(key.as_bytes()), marker);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
     let checked = checked.and_then(|at| {
         check_quorum(cluster, at, matches!(level, "high" | "all"))?;
         let needs_all = level == "all" && !cluster.has_changed_voters.get();
-        match cluster.with_data().find(|one| !one.has(at, true)) {
+        let mut voters = cluster
+            .with_data()
+            .filter(|one| cluster.entries.is_voter(at, one));
+        match voters.find(|one| !one.has(at, true)) {
             Some(one) if needs_all => Err(format!("{at:?}, which disk {} lacks", one.number)),
             _ => Ok(()),
         }

@@ -1,6 +1,7 @@
 //! The end of a run: all is healed, and the cluster has to come together and to serve.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,9 @@ use crate::cluster::{Cluster, Machine, Session};
 use crate::history::Kind;
 use crate::nemesis;
 use crate::outages;
+use crate::pipelines;
 use crate::record::Generations;
+use crate::splitting;
 use crate::workload::{Refusal, Worker};
 
 /// How long everything may take to come together once all is healed, and then each node to answer
@@ -22,7 +25,8 @@ const SETTLE: Duration = Duration::from_secs(90);
 /// Between two looks or two tries.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Heals everything, starts everybody and waits until all clients have ended and all nodes agree.
+/// Heals everything, starts everybody and waits until all clients have ended, all splits are complete, and the nodes
+/// of each group agree.
 ///
 /// # Errors
 /// Nodes differ, do not come together, or have seen what may never be.
@@ -33,36 +37,45 @@ pub async fn settle(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String
         machine.disk.is_stalled.set(false);
         outages::end(machine);
     }
-    let mut digests = Vec::new();
+    let (mut groups, mut complete) = (BTreeMap::new(), Ok(()));
     let begun = Instant::now();
     while begun.elapsed() < SETTLE {
         rt::sleep(AGAIN).await;
         start_all(cluster)?;
         let digest = |one: &Rc<Machine>| one.running()?.digest();
-        digests = cluster.with_data().map(digest).collect();
+        groups.clear();
+        for machine in cluster.with_data() {
+            let digests: &mut Vec<_> = groups.entry(machine.group.get()).or_default();
+            digests.push(digest(machine));
+        }
         let witnesses = cluster.machines.iter().filter(|one| one.is_witness);
         for witness in witnesses.filter_map(digest) {
             if witness.1 != Digest::default() {
                 return Err(format!("a witness has keys: {witness:?}"));
             }
         }
-        let Some(Some((first, digest))) = digests.first() else {
-            continue;
+        if cluster.setup.is_partitioned() {
+            complete = splitting::check_complete(cluster);
+        }
+        let is_level = |digests: &Vec<Option<(u64, Digest)>>| {
+            let index = |one: &Option<(u64, _)>| one.as_ref().map_or(0, |one| one.0);
+            let first = index(&digests[0]);
+            first > 0 && digests.iter().all(|one| index(one) == first)
         };
-        let same = |one: &Option<(u64, _)>| one.as_ref().is_some_and(|one| one.0 == *first);
-        if clients.get() > 0 || *first == 0 || !digests.iter().all(same) {
+        if clients.get() > 0 || complete.is_err() || !groups.values().all(is_level) {
             continue;
         }
-        if let Some(place) = digests.iter().position(|one| *one != digests[0]) {
-            return Err(format!(
-                "nodes 1 and {} differ at index {first}: {digests:?}",
-                place + 1
-            ));
+        let mut sum = Digest::default();
+        for (group, digests) in &groups {
+            if digests.iter().any(|one| *one != digests[0]) {
+                return Err(format!("the nodes of group {group} differ: {digests:?}"));
+            }
+            sum += digests[0].unwrap_or_default().1;
         }
-        return Ok(digest.to_string());
+        return Ok(sum.to_string());
     }
     Err(format!(
-        "no agreement {SETTLE:?} after all was healed, {} clients wait: {digests:?}\n{}",
+        "no agreement {SETTLE:?} after all was healed, {} clients wait: {complete:?} {groups:?}\n{}",
         clients.get(),
         states(cluster)
     ))
@@ -100,11 +113,12 @@ enum Last {
     List(u64),
     Texts(u64),
     Queue(u64),
+    Piped(u64),
 }
 
 impl Last {
     /// One write, and every key that was ever in use.
-    fn all(generations: Generations) -> impl Iterator<Item = Last> {
+    fn all(generations: Generations, has_pipelines: bool) -> impl Iterator<Item = Last> {
         let singles = (0..=generations.singles).flat_map(Generations::keys);
         let lists = (0..=generations.lists).flat_map(Generations::keys);
         let texts = 0..=generations.texts;
@@ -112,6 +126,8 @@ impl Last {
         let reads = singles.map(Last::Single).chain(lists.map(Last::List));
         let reads = reads.chain(texts.map(Last::Texts));
         let reads = reads.chain(queues.map(Last::Queue));
+        let piped = (0..pipelines::KEYS).filter(move |_| has_pipelines);
+        let reads = piped.map(Last::Piped).chain(reads);
         std::iter::once(Last::Write).chain(reads)
     }
 
@@ -122,6 +138,7 @@ impl Last {
             Last::List(key) => worker.read_list(session, key).await,
             Last::Texts(generation) => worker.read_texts(session, generation).await,
             Last::Queue(key) => worker.read_queue(session, key).await,
+            Last::Piped(key) => worker.read_piped(session, key).await,
         }
     }
 }
@@ -134,6 +151,7 @@ impl fmt::Display for Last {
             Last::List(key) => write!(out, "a read of l{key}"),
             Last::Texts(generation) => write!(out, "a read of texts, generation {generation}"),
             Last::Queue(key) => write!(out, "a read of q{key}"),
+            Last::Piped(key) => write!(out, "a read of p{key}"),
         }
     }
 }
@@ -168,7 +186,7 @@ async fn serve_on(
     let cluster = worker.cluster.clone();
     let begun = Instant::now();
     let mut session = machine.connect();
-    for last in Last::all(generations) {
+    for last in Last::all(generations, cluster.setup.is_partitioned()) {
         let mut why = "no node runs there".to_string();
         loop {
             if let Some(open) = &session {

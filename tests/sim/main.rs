@@ -14,13 +14,14 @@
 //! - every node has the same dataset at the same log index;
 //! - so no write was lost that was acknowledged at a level that promised to keep it.
 //!
-//! During the run, `durability` checks every acknowledgement against the disks.
+//! During the run, `durability` checks every acknowledgement against the disks, and `ownership` every
+//! command against the committed splits.
 //!
 //! `cargo test --features sim --test sim` runs the seeds of every change. At length:
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`, from
 //! `QUORATE_SIM_SEED` on. One seed with everything the nodes say:
 //! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`;
-//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`.
+//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`, and `QUORATE_SIM_SPLITS=1` for one of `splits`.
 //!
 //! Not simulated: the log's files and fjall (a model of what they promise stands in: `disk`), the
 //! kernel's TCP (`rt::sim::net`), client sockets, the turns of `node::Core` (followed in
@@ -43,6 +44,8 @@ mod eventual;
 mod history;
 mod nemesis;
 mod outages;
+mod ownership;
+mod pipelines;
 mod record;
 mod reply;
 #[allow(
@@ -51,6 +54,8 @@ mod reply;
 )]
 mod run;
 mod seeds;
+mod splits;
+mod splitting;
 mod stories;
 mod swarm;
 mod system;

@@ -272,7 +272,8 @@ fn kill(cluster: &Rc<Cluster>) {
 
 /// Has a node stop as it does when it is told to, mostly the leader.
 fn stop_one(cluster: &Rc<Cluster>) {
-    let leader = cluster.machines.iter().find(|one| one.leads());
+    let group = cluster.any_group();
+    let leader = group.iter().find(|one| one.leads());
     let machine = match leader {
         Some(leader) if sim::below(4) > 0 => leader,
         _ => cluster.any(),
@@ -293,10 +294,12 @@ fn stop_one(cluster: &Rc<Cluster>) {
 }
 
 /// Whether `victim` may lose what it did not sync: the rest is a majority that has everything.
-fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
-    let rest = cluster.machines.iter();
+pub fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable()
-        || rest
+        || cluster.is_learner(victim)
+        || cluster
+            .fellows(victim)
+            .iter()
             .filter(|one| one.number != victim.number)
             .all(|one| one.is_sound())
 }
@@ -339,8 +342,10 @@ fn clock(cluster: &Cluster) {
 }
 
 /// Asks a node for something that may take its time, and may never come to an end.
-fn on_node<F>(machine: &Rc<Machine>, ask: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F)
-where
+pub fn on_node<F>(
+    machine: &Rc<Machine>,
+    ask: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
+) where
     F: Future<Output = ()> + 'static,
 {
     if let (Some(process), Some(running)) = (machine.process(), machine.running()) {
@@ -365,14 +370,16 @@ pub fn transfer(cluster: &Cluster) {
 
 async fn members(cluster: &Rc<Cluster>) {
     // Two voters of three bear no loss: no other change beside one.
-    if !all_are_voters(cluster) || cluster.changes.get() > 0 {
+    let group = cluster.any_group();
+    if !are_voters(&group) || cluster.changes.get() > 0 {
         return;
     }
     cluster.changes.set(cluster.changes.get() + 1);
     cluster.has_changed_voters.set(true);
     let kept = cluster.clone();
-    let id = cluster.any().node_id();
-    let asked = cluster.any().clone();
+    let any = || &group[sim::below(group.len() as u64) as usize];
+    let id = any().node_id();
+    let asked = any().clone();
     on_node(&asked, move |running| async move {
         let _ = running.change(&format!("DEMOTE {id}")).await;
         pause(100, 2000).await;
@@ -386,13 +393,14 @@ async fn members(cluster: &Rc<Cluster>) {
 
 fn wipe(cluster: &Rc<Cluster>) {
     let victim = cluster.any().clone();
-    if !victim.is_up() || !all_are_voters(cluster) || cluster.changes.get() > 0 {
+    let group = cluster.fellows(&victim);
+    if !victim.is_up() || !are_voters(&group) || cluster.changes.get() > 0 {
         return;
     }
     // Beside a witness, only one other node may have what is on this disk, and has to.
-    let mut others = cluster
-        .with_data()
-        .filter(|one| one.number != victim.number);
+    let mut others = group
+        .iter()
+        .filter(|one| !one.is_witness && one.number != victim.number);
     if cluster.setup.has_witness && !others.any(|other| other.synced_end() >= victim.end()) {
         return;
     }
@@ -402,7 +410,11 @@ fn wipe(cluster: &Rc<Cluster>) {
 
 /// Whether every machine's node runs, and is a voter in the eyes of a leader that has a quorum.
 pub fn all_are_voters(cluster: &Cluster) -> bool {
-    let leader = cluster.machines.iter().find(|one| one.leads());
+    are_voters(&cluster.machines)
+}
+
+fn are_voters(machines: &[Rc<Machine>]) -> bool {
+    let leader = machines.iter().find(|one| one.leads());
     let Some(running) = leader.and_then(|leader| leader.running()) else {
         return false;
     };
@@ -412,5 +424,5 @@ pub fn all_are_voters(cluster: &Cluster) -> bool {
         machine.is_sound() && state.voters.iter().any(|voter| voter.id == id)
     };
     let whole = state.has_quorum && !state.is_changing;
-    whole && cluster.machines.iter().all(is_voter) && state.voters.len() == cluster.machines.len()
+    whole && machines.iter().all(is_voter) && state.voters.len() == machines.len()
 }

@@ -21,7 +21,7 @@ fn victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
 }
 
 /// Calls `end` after less than an election timeout, after several, or after a stall is detected.
-fn later(end: impl FnOnce() + 'static) {
+pub fn later(end: impl FnOnce() + 'static) {
     rt::spawn(async move {
         let (ms_min, ms_max) =
             [(5, 300), (300, 2000), (300, 2000), (2000, 4500)][sim::below(4) as usize];

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use quorate::rt::sim;
 
 use crate::history::{Event, Kind};
+use crate::pipelines::Piped;
 
 /// Keys in use at a time, of each kind; after their share of requests they make room for new ones,
 /// the next generation.
@@ -105,6 +106,9 @@ pub struct History {
     pub acknowledged: RefCell<BTreeSet<(u64, String)>>,
     /// Keys that may go for want of room were set with these numbers, and acknowledged.
     pub cached: RefCell<Vec<u64>>,
+    /// The commands of `pipelines`, and what their keys held at the end.
+    pub piped: RefCell<Vec<Piped>>,
+    pub piped_texts: RefCell<Vec<(u64, String)>>,
     pub counts: Cell<Counts>,
     next: Cell<u64>,
 }

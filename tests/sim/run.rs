@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 
+use quorate::raft::shown_term;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
@@ -15,6 +16,7 @@ use crate::durability;
 use crate::ending;
 use crate::nemesis::{self, Fault};
 use crate::record::{Counts, History};
+use crate::splitting::{Ambush, Splitter};
 use crate::workload::Worker;
 
 /// What a run does.
@@ -23,6 +25,8 @@ pub struct Plan {
     pub seed: u64,
     pub setup: Setup,
     pub faults: Vec<Fault>,
+    /// Faults that are aimed at the steps of splits.
+    pub ambushes: Vec<Ambush>,
     /// Each node also has a client that only reads: the others are soon stuck in a write on a deposed leader.
     pub has_readers: bool,
     /// How many nemeses draw from `faults` concurrently.
@@ -43,6 +47,7 @@ pub struct Outcome {
     pub elections: u64,
     /// Stories that were told to their point.
     pub stories: u64,
+    pub splits: usize,
 }
 
 impl Plan {
@@ -59,6 +64,8 @@ impl Plan {
         let (cores, dedicated) = [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
         let setup = Setup {
             nodes: [3, 3, 3, 5][below(4) as usize],
+            groups: 1,
+            splits: &[],
             cores,
             dedicated,
             durability: ["high", "high", "low", "medium"][below(4) as usize],
@@ -81,6 +88,7 @@ impl Plan {
             seed,
             setup,
             faults,
+            ambushes: Vec::new(),
             has_readers: false,
             nemeses: 1,
             length: Duration::from_secs(5),
@@ -94,6 +102,8 @@ impl Plan {
             seed,
             setup: Setup {
                 nodes: 3,
+                groups: 1,
+                splits: &[],
                 cores: 1,
                 dedicated: false,
                 durability: "high",
@@ -108,6 +118,7 @@ impl Plan {
                 checks_disks: true,
             },
             faults: faults.to_vec(),
+            ambushes: Vec::new(),
             has_readers: false,
             nemeses: 1,
             length: Duration::from_secs(8),
@@ -147,31 +158,38 @@ impl Plan {
         });
         let history = slot.take();
         // What the histories say comes first: it says more.
-        if let Some(history) = history {
-            check::all(&history)?;
+        match (history.map(|history| check::all(&history)), ended) {
+            (Some(Err(why)), Err(other)) => Err(format!(
+                "{why}
+and: {other}"
+            )),
+            (Some(Err(why)), Ok(_)) => Err(why),
+            (_, ended) => ended,
         }
-        ended
     }
 
     async fn act(self, history: Rc<History>) -> Result<Outcome, String> {
         let cluster = Cluster::new(self.setup.clone());
-        if self.setup.checks_disks {
-            durability::watch(&cluster);
-        }
+        durability::watch(&cluster);
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
             cluster.start(machine);
         }
-        let worker = |home, name| Worker {
-            cluster: cluster.clone(),
-            history: history.clone(),
+        let shared = (cluster.clone(), history.clone(), stop.clone());
+        let worker = move |home, name| Worker {
+            cluster: shared.0.clone(),
+            history: shared.1.clone(),
             home,
-            stop: stop.clone(),
+            stop: shared.2.clone(),
             name,
         };
         let clients = Rc::new(Cell::new(0));
-        for name in 1..=(2 + u64::from(self.has_readers)) * self.setup.nodes {
-            let is_reader = name > 2 * self.setup.nodes;
+        let writers = match self.setup.is_partitioned() {
+            true => 1,
+            false => 2,
+        };
+        for name in 1..=(writers + u64::from(self.has_readers)) * self.setup.nodes {
+            let is_reader = name > writers * self.setup.nodes;
             let worker = worker(1 + name % self.setup.nodes, name);
             let clients = clients.clone();
             clients.set(clients.get() + 1);
@@ -183,8 +201,20 @@ impl Plan {
                 clients.set(clients.get() - 1);
             });
         }
-        // A cluster has to be there before it can be broken.
-        rt::sleep(Duration::from_millis(1500)).await;
+        if self.setup.is_partitioned() {
+            let worker = worker.clone();
+            let splitter = Splitter {
+                cluster: cluster.clone(),
+                ambushes: self.ambushes.clone(),
+                stop: stop.clone(),
+                clients: clients.clone(),
+                worker: Box::new(move |home| worker(home, 0)),
+            };
+            Rc::new(splitter).begin();
+        }
+        // A cluster has to be there before it can be broken. Its division into groups is not spared.
+        let calm_ms = if self.setup.groups > 1 { 400 } else { 1500 };
+        rt::sleep(Duration::from_millis(calm_ms)).await;
         let watched = async {
             let begun = Instant::now();
             while begun.elapsed() < self.length && cluster.alarm.borrow().is_none() {
@@ -209,8 +239,12 @@ impl Plan {
             virtual_ms: History::now() / 1_000_000,
             asked,
             digest,
-            elections: terms.map(|one| one.state().term).max().unwrap_or(0),
+            elections: terms
+                .map(|one| shown_term(one.state().term))
+                .max()
+                .unwrap_or(0),
             stories: stories.iter().sum(),
+            splits: cluster.entries.splits.committed().len(),
         })
     }
 }

@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::nemesis::{ALL, Fault, OUTAGES, STORIES};
 use crate::record::Counts;
 use crate::run::{Outcome, Plan};
-use crate::swarm;
+use crate::{splits, swarm};
 
 /// Seeds that every change runs.
 const SEEDS: u64 = 200;
@@ -33,7 +33,11 @@ const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
 const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 
 fn say(plan: &Plan) -> String {
-    format!("seed {}: {:?}, {:?}", plan.seed, plan.setup, plan.faults)
+    let (seed, setup) = (plan.seed, &plan.setup);
+    format!(
+        "seed {seed}: {setup:?}, {:?}, {:?}",
+        plan.faults, plan.ambushes
+    )
 }
 
 fn plan(seed: u64) -> Plan {
@@ -220,7 +224,8 @@ fn a_majority_lost_for_good_is_recovered() {
 
 #[test]
 fn a_seed_is_the_same_run_each_time() {
-    for plan in (1..=3).flat_map(|seed| [Plan::of(seed), swarm::plan(seed)]) {
+    let plans = (1..=3).flat_map(|seed| [Plan::of(seed), swarm::plan(seed)]);
+    for plan in plans.chain([splits::plan(1)]) {
         assert_eq!(plan.run(), plan.run(), "{}", say(&plan));
     }
 }
@@ -247,6 +252,7 @@ fn one_seed() {
     }
     let seed = number("QUORATE_SIM_SEED", 0);
     let plan = match number("QUORATE_SIM_SWARM", 0) {
+        0 if number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
         0 => plan(seed),
         _ => swarm::plan(seed),
     };

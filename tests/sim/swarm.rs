@@ -45,6 +45,7 @@ pub fn plan(seed: u64) -> Plan {
         seed,
         setup,
         faults,
+        ambushes: Vec::new(),
         has_readers: true,
         nemeses: dice.random_range(1..=2),
         length: Duration::from_secs(8),

@@ -14,7 +14,7 @@ use crate::reply::Reply;
 
 /// How long a client waits before it takes a request for lost. A node that runs has answered by
 /// then, in the worst case that it does not know what became of it.
-const PATIENCE: Duration = Duration::from_secs(12);
+pub const PATIENCE: Duration = Duration::from_secs(12);
 
 /// One client, on whatever node it finds, until `stop`.
 pub struct Worker {
@@ -42,7 +42,11 @@ impl Refusal {
 }
 
 /// What a reply says of a request.
-fn judge(cluster: &Cluster, reply: Result<Reply, String>, request: &str) -> Result<Reply, Refusal> {
+pub fn judge(
+    cluster: &Cluster,
+    reply: Result<Reply, String>,
+    request: &str,
+) -> Result<Reply, Refusal> {
     let refused = |kind, why: String| {
         tracing::debug!("refused: {why}");
         Err(Refusal { kind, why })
@@ -55,6 +59,9 @@ fn judge(cluster: &Cluster, reply: Result<Reply, String>, request: &str) -> Resu
                 "UNCERTAIN" => refused(Kind::Info, error),
                 "CLUSTERDOWN" | "LOADING" | "BUSY" | "SHUTDOWN" | "MISCONF" | "TRYAGAIN"
                 | "NOREPLICAS" | "EXECABORT" => refused(Kind::Fail, error),
+                "MOVED" if cluster.setup.is_partitioned() && blocks(request) => {
+                    refused(Kind::Fail, error)
+                }
                 _ => {
                     cluster.alarm(format!("{request}: {error}"));
                     refused(Kind::Info, error)
@@ -63,6 +70,11 @@ fn judge(cluster: &Cluster, reply: Result<Reply, String>, request: &str) -> Resu
         }
         Ok(reply) => Ok(reply),
     }
+}
+
+/// Such commands are not forwarded to another group.
+fn blocks(request: &str) -> bool {
+    request.starts_with("BLPOP") || request.contains(" BLOCK ")
 }
 
 fn kind_of<T>(asked: &Result<T, Refusal>) -> Kind {
@@ -130,15 +142,30 @@ impl Worker {
     }
 
     /// Asks, and takes the last reply.
-    async fn ask(&self, session: &Session, requests: &[String]) -> Result<Reply, Refusal> {
+    pub async fn ask(&self, session: &Session, requests: &[String]) -> Result<Reply, Refusal> {
         let request = requests.last().map_or("", String::as_str);
         let reply = session.ask_all(requests, PATIENCE).await;
-        if let Err(why) = &reply
+        self.expect_reply(session, request, &reply);
+        judge(&self.cluster, reply, request)
+    }
+
+    /// A node that runs answers every request.
+    pub fn expect_reply(&self, session: &Session, request: &str, reply: &Result<Reply, String>) {
+        if let Err(why) = reply
             && session.is_alive()
         {
-            self.cluster.alarm(format!("{request}: {why}"));
+            let node = session.machine.number;
+            self.cluster
+                .alarm(format!("{request} on node {node}: {why}"));
         }
-        judge(&self.cluster, reply, request)
+    }
+
+    /// The name of a key that is used with others of its generation: among groups, they share a slot.
+    fn named(&self, kind: char, key: u64) -> String {
+        match self.cluster.setup.is_partitioned() {
+            true => format!("{kind}{key}{{{kind}{}}}", key / KEYS),
+            false => format!("{kind}{key}"),
+        }
     }
 
     async fn once(&self, session: &Session) -> Result<(), Refusal> {
@@ -157,7 +184,11 @@ impl Worker {
     async fn marker(&self, session: &Session) -> Result<(), Refusal> {
         let setup = &self.cluster.setup;
         let marker = format!("<marker:{}>", self.history.unique());
-        let (mut request, mut level) = (format!("SET marker {marker}"), setup.durability);
+        let key = match setup.is_partitioned() {
+            true => format!("marker{}", sim::below(8)),
+            false => "marker".to_string(),
+        };
+        let (mut request, mut level) = (format!("SET {key} {marker}"), setup.durability);
         if setup.mixes_levels && sim::below(2) == 0 {
             level = ["high", "high", "all"][sim::below(3) as usize];
             request = format!("WITH DURABILITY {level} {request}");
@@ -165,7 +196,7 @@ impl Worker {
         let reply = self.ask(session, &[request]).await;
         self.history.count(kind_of(&reply));
         if reply.is_ok() && setup.checks_disks {
-            durability::check_reply(&self.cluster, &marker, level);
+            durability::check_reply(&self.cluster, &key, &marker, level);
         }
         reply.map(drop)
     }
@@ -229,8 +260,8 @@ impl Worker {
             })
             .collect();
         let words = |part: &Part| match part {
-            Part::Append(key, value) => format!("RPUSH l{key} {value}"),
-            Part::List(key, _) => format!("LRANGE l{key} 0 -1"),
+            Part::Append(key, value) => format!("RPUSH {} {value}", self.named('l', *key)),
+            Part::List(key, _) => format!("LRANGE {} 0 -1", self.named('l', *key)),
             _ => unreachable!("lists only"),
         };
         let came = |part: &Part, reply: &Reply| match part {
@@ -240,7 +271,8 @@ impl Worker {
         let mut requests: Vec<String> = parts.iter().map(words).collect();
         if let [request] = &mut requests[..] {
             if sim::below(3) == 0 {
-                *request = as_script(request, sim::below(2) == 0);
+                let is_confined = sim::below(2) == 0 || self.cluster.setup.is_partitioned();
+                *request = as_script(request, is_confined);
             }
             return self
                 .transaction(false, session, &requests, &parts, |reply| {
@@ -267,7 +299,7 @@ impl Worker {
         if sim::below(2) == 0 {
             let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.unique()));
             let values: Vec<String> = values.collect();
-            let request = format!("RPUSH q{one} {}", values.join(" "));
+            let request = format!("RPUSH {} {}", self.named('q', one), values.join(" "));
             let act = Act::Append(values.concat(), None);
             let pushed = self
                 .note_queue(session, &[one], &request, |_| act.clone())
@@ -278,7 +310,7 @@ impl Worker {
             true => vec![one],
             false => vec![one, other],
         };
-        let names: Vec<String> = keys.iter().map(|key| format!("q{key}")).collect();
+        let names: Vec<String> = keys.iter().map(|key| self.named('q', *key)).collect();
         let ms = 1 + sim::below(500);
         let request = format!("BLPOP {} {}", names.join(" "), ms as f64 / 1000.0);
         self.note_queue(session, &keys, &request, |reply| {
@@ -310,13 +342,11 @@ impl Worker {
         let named = match &reply {
             Ok(Reply::Array(parts)) => {
                 let first = parts.first().map(Reply::text);
-                first
-                    .and_then(|one| one.strip_prefix("q"))
-                    .map(str::to_string)
+                first.filter(|one| one.starts_with('q'))
             }
             _ => None,
         };
-        let is_meant = |key: &&u64| named.as_ref().is_none_or(|named| *named == key.to_string());
+        let is_meant = |key: &&u64| named.is_none_or(|named| named == self.named('q', **key));
         for key in keys.iter().filter(is_meant) {
             self.history.queues.borrow_mut().push(Single {
                 client: self.name,
@@ -368,13 +398,21 @@ impl Worker {
         Ok(())
     }
 
+    /// Only the last of a number's keys is acknowledged, which speaks for the others if they are in its slot.
+    fn cached(&self, number: u64, part: u64) -> String {
+        match self.cluster.setup.is_partitioned() {
+            true => format!("{{c{number}}}:{part}"),
+            false => format!("c{number}:{part}"),
+        }
+    }
+
     /// Sets keys that may go for want of room, or looks for one that was set.
     async fn caches(&self, session: &Session) -> Result<(), Refusal> {
         let cached = self.history.cached.borrow().last().copied();
         let (Some(number), true) = (cached, sim::below(2) == 0) else {
             let number = self.history.unique();
             let requests: Vec<String> = (0..20)
-                .map(|part| format!("SET c{number}:{part} {number} EX 1000000000"))
+                .map(|part| format!("SET {} {number} EX 1000000000", self.cached(number, part)))
                 .collect();
             let reply = self.ask(session, &requests).await;
             self.history.count(kind_of(&reply));
@@ -382,7 +420,7 @@ impl Worker {
             self.history.cached.borrow_mut().push(number);
             return Ok(());
         };
-        let request = format!("GET c{number}:{}", sim::below(20));
+        let request = format!("GET {}", self.cached(number, sim::below(20)));
         let reply = self.ask(session, &[request.clone()]).await;
         self.history.count(kind_of(&reply));
         match reply? {
@@ -412,8 +450,10 @@ impl Worker {
         let mut request = if writes { "MSET" } else { "MGET" }.to_string();
         for part in &parts {
             match part {
-                Part::Write(key, value) => request += &format!(" t{key} {value}"),
-                Part::Read(key, _) => request += &format!(" t{key}"),
+                Part::Write(key, value) => {
+                    request += &format!(" {} {value}", self.named('t', *key))
+                }
+                Part::Read(key, _) => request += &format!(" {}", self.named('t', *key)),
                 _ => unreachable!("texts only"),
             }
         }
@@ -480,7 +520,7 @@ impl Worker {
 
     /// Reads what is left of a queue.
     pub async fn read_queue(&self, session: &Session, key: u64) -> Result<(), Refusal> {
-        let request = format!("LRANGE q{key} 0 -1");
+        let request = format!("LRANGE {} 0 -1", self.named('q', key));
         self.note_queue(session, &[key], &request, |reply| {
             let elements = reply.map(|reply| reply.elements().iter().map(Reply::text).collect());
             Act::Get(elements.filter(|text: &String| !text.is_empty()))
@@ -493,7 +533,7 @@ impl Worker {
             let values = reply.elements().iter().map(number).collect();
             Some(vec![Part::List(key, values)])
         };
-        let request = format!("LRANGE l{key} 0 -1");
+        let request = format!("LRANGE {} 0 -1", self.named('l', key));
         let parts = [Part::List(key, Vec::new())];
         self.transaction(false, session, &[request], &parts, came)
             .await

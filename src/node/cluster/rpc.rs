@@ -116,7 +116,7 @@ impl Rpc {
             rt::spawn(async move {
                 let index = rpc.read_index();
                 #[cfg(feature = "sim")]
-                let index = crate::raft::probe::read_round(index);
+                let index = crate::raft::probe::read_round(rpc.group.id(), index);
                 rpc.sequencer.round_ended(round, index.await);
             });
         }

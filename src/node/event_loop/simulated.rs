@@ -26,6 +26,7 @@ use crate::raft::{ChangeError, Group, State};
 use crate::rt::mesh::mesh;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::Shard;
+use crate::slot::SlotRange;
 use crate::value::Digest;
 
 /// How often a core looks after expiry, in ms; as in `core`.
@@ -166,6 +167,20 @@ impl Running {
             }
         }
         Some((index, sum))
+    }
+
+    /// The id of its group.
+    pub fn group_id(&self) -> u16 {
+        self.group.id()
+    }
+
+    /// What each shard says, see [`Shard::settled_slots`].
+    pub fn settled_slots(&self) -> Vec<Option<SlotRange>> {
+        let slots = |engine: &Rc<RefCell<Engine>>| {
+            let engine = engine.borrow();
+            engine.shard.as_ref().map(Shard::settled_slots)
+        };
+        self.engines.iter().filter_map(slots).collect()
     }
 
     /// How the node stands in its group.

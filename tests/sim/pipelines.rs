@@ -1,0 +1,165 @@
+//! Clients that pipeline `APPEND` and `STRLEN` over keys of all groups.
+//!
+//! Values are unique and never removed, so a key's last text gives the order of its writes, and every reply names a
+//! place in it. That checks long histories in a moment, and also the order within a connection.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quorate::rt::sim;
+
+use crate::cluster::Session;
+use crate::history::Kind;
+use crate::nemesis::pause;
+use crate::record::History;
+use crate::reply::Reply;
+use crate::workload::{PATIENCE, Refusal, Worker, judge};
+
+/// Keys `p0` and on. Each quarter of the slots has at least one.
+pub const KEYS: u64 = 12;
+
+/// One command.
+#[derive(Debug, Clone)]
+pub struct Piped {
+    key: u64,
+    /// What it appends; `None` for a read.
+    value: Option<String>,
+    /// The same for all of a pipeline, whose commands are recorded in order.
+    pipeline: u64,
+    begun: u64,
+    ended: u64,
+    /// The key's length after it.
+    length: Result<usize, Kind>,
+}
+
+impl Worker {
+    /// Sends pipelines to its own node, with pauses below `think_ms`, `count` times or until it is stopped.
+    pub async fn pipe(self: Rc<Self>, count: u64, think_ms: u64) {
+        let mut session = None;
+        for _ in (0..count).take_while(|_| !self.stop.get()) {
+            let open = session.take().filter(Session::is_alive);
+            session = open.or_else(|| self.cluster.machine(self.home).connect());
+            if let Some(session) = &session {
+                self.pipeline(session).await;
+            }
+            pause(0, think_ms).await;
+        }
+    }
+
+    async fn pipeline(&self, session: &Session) {
+        let (pipeline, begun, first) = (self.history.unique(), History::now(), sim::below(KEYS));
+        let draw = |_| {
+            let value = (sim::below(3) > 0).then(|| format!("{};", self.history.unique()));
+            ((first + sim::below(3)) % KEYS, value)
+        };
+        let commands: Vec<(u64, Option<String>)> = (0..1 + sim::below(8)).map(draw).collect();
+        let words = |(key, value): &(u64, Option<String>)| match value {
+            Some(value) => format!("APPEND p{key} {value}"),
+            None => format!("STRLEN p{key}"),
+        };
+        let requests: Vec<String> = commands.iter().map(words).collect();
+        let replies = session.send(&requests);
+        for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
+            let reply = session.receive(reply, PATIENCE).await;
+            self.expect_reply(session, request, &reply);
+            let length = match judge(&self.cluster, reply, request) {
+                Ok(Reply::Int(length)) => Ok(length as usize),
+                Ok(other) => panic!("{request}: {other:?}"),
+                Err(refusal) => Err(refusal.kind),
+            };
+            self.history.count(length.err().unwrap_or(Kind::Ok));
+            self.history.piped.borrow_mut().push(Piped {
+                key,
+                value,
+                pipeline,
+                begun,
+                ended: History::now(),
+                length,
+            });
+        }
+    }
+
+    /// Reads a key once all pipelines have ended.
+    pub async fn read_piped(&self, session: &Session, key: u64) -> Result<(), Refusal> {
+        let text = match self.ask(session, &[format!("GET p{key}")]).await? {
+            Reply::Nil => String::new(),
+            reply => reply.text().to_string(),
+        };
+        self.history.piped_texts.borrow_mut().push((key, text));
+        Ok(())
+    }
+}
+
+/// Whether all commands fit each of the last `texts`.
+pub fn check(piped: &[Piped], texts: &[(u64, String)]) -> Result<(), String> {
+    let mut texts = texts.to_vec();
+    texts.sort();
+    texts.dedup();
+    texts.iter().try_for_each(|(key, text)| {
+        let commands: Vec<&Piped> = piped.iter().filter(|one| one.key == *key).collect();
+        check_key(&commands, text).map_err(|why| format!("p{key} is not linearizable: {why}"))
+    })
+}
+
+fn check_key(commands: &[&Piped], text: &str) -> Result<(), String> {
+    let (mut ends, mut end) = (BTreeMap::new(), 0);
+    for value in text.split_inclusive(';') {
+        end += value.len();
+        if ends.insert(value, end).is_some() {
+            return Err(format!("{value} was applied twice"));
+        }
+    }
+    for (place, one) in commands.iter().enumerate() {
+        let found = one.value.as_deref().map(|value| ends.get(value).copied());
+        let at = match (one.length, found) {
+            (Ok(length), Some(found)) if found != Some(length) => {
+                return Err(format!("{one:?} was acknowledged, and ends at {found:?}"));
+            }
+            (Ok(length), None) if length > text.len() => {
+                return Err(format!("{one:?} has read what is lost"));
+            }
+            (Err(Kind::Fail), Some(Some(_))) => {
+                return Err(format!("{one:?} was refused, and applied"));
+            }
+            (Ok(at), _) | (Err(_), Some(Some(at))) => at,
+            (Err(_), _) => continue,
+        };
+        let start = at - one.value.as_ref().map_or(0, String::len);
+        // They are recorded as they end, so whatever precedes it is among the earlier ones.
+        let precedes = |other: &Piped| other.ended < one.begun || other.pipeline == one.pipeline;
+        let is_later = |other: &Piped| other.length.is_ok_and(|length| length > start);
+        let mut earlier = commands[..place].iter();
+        if let Some(other) = earlier.find(|other| precedes(other) && is_later(other)) {
+            return Err(format!("{one:?} has overtaken {other:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_corrupt_history_is_rejected() {
+    let command = |value: Option<&str>, pipeline, length| Piped {
+        key: 0,
+        value: value.map(str::to_string),
+        pipeline,
+        begun: pipeline * 10,
+        ended: pipeline * 10 + 5,
+        length,
+    };
+    let first = command(Some("1;"), 1, Ok(2));
+    for (second, text, symptom) in [
+        (command(Some("2;"), 1, Ok(4)), "1;2;", ""),
+        (command(Some("2;"), 1, Err(Kind::Info)), "1;", ""),
+        (command(Some("2;"), 1, Ok(4)), "1;2;2;", "applied twice"),
+        (command(Some("2;"), 1, Ok(4)), "1;", "was acknowledged"),
+        (command(Some("2;"), 1, Err(Kind::Fail)), "1;2;", "refused"),
+        (command(None, 1, Ok(0)), "1;", "overtaken"),
+        (command(None, 2, Ok(0)), "1;", "overtaken"),
+        (command(None, 2, Ok(4)), "1;", "what is lost"),
+    ] {
+        let why = check_key(&[&first, &second], text).err();
+        let why = why.unwrap_or_default();
+        let fits = why.contains(symptom) && why.is_empty() == symptom.is_empty();
+        assert!(fits, "{second:?} in {text}: {why}");
+    }
+}

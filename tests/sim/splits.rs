@@ -1,0 +1,107 @@
+//! Seeds in which a cluster becomes up to four groups, under load and all faults of `swarm`.
+
+use std::time::Duration;
+
+use quorate::rt::sim::Bug;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::run::Plan;
+use crate::seeds::{number, run_all};
+use crate::splitting::{AMBUSHES, Ambush};
+use crate::swarm;
+
+/// Seeds that every change runs.
+const SEEDS: u64 = 40;
+
+/// Seeds among which one has to find a planted bug.
+const BUG_SEEDS: u64 = 20;
+
+/// The groups at bootstrap, and [`Setup::splits`](crate::cluster::Setup::splits).
+const SHAPES: &[(u64, &[usize])] = &[
+    (1, &[0]),
+    (1, &[0, 1]),
+    (1, &[0]),
+    (2, &[]),
+    (1, &[0, 0]),
+    (1, &[0]),
+    (1, &[0, 1, 0]),
+    (3, &[]),
+];
+
+/// The plan that `seed` stands for.
+pub fn plan(seed: u64) -> Plan {
+    let (mut plan, mut dice) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
+    let setup = &mut plan.setup;
+    (setup.groups, setup.splits) = SHAPES[seed as usize % SHAPES.len()];
+    if setup.groups > 1 {
+        (setup.nodes, setup.has_witness) = (3 * setup.groups, false);
+    }
+    setup.nodes += 3 * setup.splits.len() as u64;
+    let ambush = |_| AMBUSHES[dice.random_range(0..AMBUSHES.len())];
+    plan.ambushes = (0..1 + seed % 3).map(ambush).collect();
+    plan.length = Duration::from_secs(4 + 2 * setup.splits.len() as u64);
+    plan
+}
+
+#[test]
+fn split_seeds_hold() {
+    let seeds = number("QUORATE_SIM_SEEDS", SEEDS);
+    let (_, asked) = run_all(0..seeds, u64::MAX, plan, Ok);
+    assert!(
+        asked.acknowledged > 300 * seeds,
+        "too little load: {asked:?}"
+    );
+}
+
+#[test]
+#[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
+fn splits_at_length() {
+    let first = number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = number("QUORATE_SIM_STEPS", 20_000_000);
+    run_all(first..u64::MAX, steps_max, plan, Ok);
+}
+
+/// One split of three nodes, with no faults but `ambushes`.
+fn one_split(seed: u64, ambushes: &[Ambush]) -> Plan {
+    let mut plan = Plan::of_three(seed, &[]);
+    (plan.setup.nodes, plan.setup.splits) = (6, &[0]);
+    (plan.nemeses, plan.length) = (0, Duration::from_secs(3));
+    plan.ambushes = ambushes.to_vec();
+    plan
+}
+
+/// Without faults, a split costs no request an error, except for the `MOVED` of blocking commands.
+#[test]
+fn a_split_alone_leaves_no_request_uncertain() {
+    for seed in 0..3 {
+        let outcome = one_split(seed, &[]).run().unwrap();
+        assert_eq!(outcome.asked.uncertain, 0, "seed {seed}: {outcome:?}");
+    }
+}
+
+/// Some seed has to expose `bug` with `symptom`, without the checks of the disks, and to hold without the bug.
+fn expect_found(bug: Bug, ambushes: &[Ambush], symptom: &str) {
+    let found = (0..BUG_SEEDS).find_map(|seed| {
+        let mut plan = one_split(seed, ambushes);
+        (plan.bug, plan.setup.checks_disks) = (Some(bug), false);
+        let why = plan.run().err().filter(|why| why.contains(symptom))?;
+        Some((seed, why))
+    });
+    let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {BUG_SEEDS} seeds"));
+    let first = why.lines().next().unwrap_or_default();
+    eprintln!("{bug:?}: found by seed {seed}: {first}");
+    let outcome = one_split(seed, ambushes).run();
+    assert!(outcome.is_ok(), "without the bug: {outcome:?}");
+}
+
+#[test]
+fn finds_a_group_that_serves_before_its_split_is_committed() {
+    let symptom = "which no committed split has made";
+    expect_found(Bug::ForkBeforeCommit, &[Ambush::Minority], symptom);
+}
+
+#[test]
+fn finds_a_write_of_a_leaving_node_applied_twice() {
+    expect_found(Bug::LeaverForwards, &[], "was applied twice");
+}

@@ -1,0 +1,262 @@
+//! Splits during a run: the operators who ask for them, faults aimed at them, and what they have to end in.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use futures::StreamExt;
+use futures::channel::{mpsc, oneshot};
+
+use quorate::rt::sim::storage::{Device, Health};
+use quorate::rt::{self, sim};
+
+use crate::cluster::{Cluster, Machine, address};
+use crate::nemesis::{self, come_back, cut, heal, on_node, pause};
+use crate::outages::later;
+use crate::ownership::{Moment, Stage};
+use crate::workload::Worker;
+
+/// A fault at some moment of a split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ambush {
+    Kill,
+    Crash,
+    /// The victims hear nobody, or nobody hears them, or both.
+    Cut,
+    Stall(Device),
+    Pause,
+    Checkpoint,
+    Transfer,
+    /// A node that is to leave loses its disk.
+    Wipe,
+    /// The leader's split entry reaches only the nodes that leave.
+    Minority,
+}
+
+pub const AMBUSHES: &[Ambush] = &[
+    Ambush::Kill,
+    Ambush::Crash,
+    Ambush::Cut,
+    Ambush::Stall(Device::Log),
+    Ambush::Stall(Device::Votes),
+    Ambush::Pause,
+    Ambush::Checkpoint,
+    Ambush::Transfer,
+    Ambush::Wipe,
+    Ambush::Minority,
+];
+
+/// What the tasks of this module share.
+pub struct Splitter {
+    pub cluster: Rc<Cluster>,
+    pub ambushes: Vec<Ambush>,
+    pub stop: Rc<Cell<bool>>,
+    /// Counts the tasks that the end of a run waits for.
+    pub clients: Rc<Cell<u64>>,
+    /// Makes a client of a machine.
+    pub worker: Box<dyn Fn(u64) -> Worker>,
+}
+
+impl Splitter {
+    /// Starts an operator for each split, the ambushes, and a pipelining client on each machine.
+    pub fn begin(self: Rc<Self>) {
+        for cohort in 1..=self.cluster.setup.splits.len() {
+            self.spawn(self.clone().operate(cohort));
+        }
+        for machine in self.cluster.with_data() {
+            self.pipe(machine.number, u64::MAX, 800);
+        }
+        let (listener, mut moments) = mpsc::unbounded();
+        self.cluster.entries.splits.listener.replace(Some(listener));
+        rt::spawn(async move {
+            while let Some(moment) = moments.next().await.filter(|_| !self.stop.get()) {
+                self.spawn(self.clone().ambush(moment));
+            }
+        });
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        let clients = self.clients.clone();
+        clients.update(|count| count + 1);
+        rt::spawn(async move {
+            task.await;
+            clients.update(|count| count - 1);
+        });
+    }
+
+    fn pipe(&self, machine: u64, count: u64, think_ms: u64) {
+        self.spawn(Rc::new((self.worker)(machine)).pipe(count, think_ms));
+    }
+
+    /// Starts the machines of `cohort` once their group exists, and asks for their split until it is committed.
+    async fn operate(self: Rc<Self>, cohort: usize) {
+        let cluster = &self.cluster;
+        let splits = &cluster.entries.splits;
+        let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.splits[cohort - 1]);
+        let staying = cluster.cohort(parent);
+        let has_left = |one: &Rc<Machine>| splits.destination(one.number) == Some(one.group.get());
+        while parent > 0 && !staying.iter().all(has_left) {
+            pause(50, 100).await;
+        }
+        pause(0, 1000).await;
+        for machine in &leaving {
+            machine.is_spare.set(false);
+            come_back(cluster, machine, 300);
+        }
+        pause(300, 1800).await;
+        let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
+        while splits.destination(leaving[0].number).is_none() {
+            let mut change = format!("SPLIT {}", addresses.join(" "));
+            let slots = splits.slots(staying[0].group.get(), u64::MAX);
+            if let Some(slots) = slots.filter(|_| sim::below(2) == 0) {
+                let quarter = slots.len() as u64 / 4;
+                let slot = u64::from(slots.start) + quarter + sim::below(2 * quarter);
+                change += &format!(" SLOT {slot}");
+            }
+            let asked = [&staying, &leaving][usize::from(sim::below(4) == 0)];
+            let asked = &asked[sim::below(asked.len() as u64) as usize];
+            for machine in leaving.iter().chain([asked]) {
+                self.pipe(machine.number, 12, 6);
+            }
+            let (told, outcome) = oneshot::channel();
+            on_node(asked, |running| async move {
+                drop(told.send(running.change(&format!("{change} FORCE")).await));
+            });
+            match outcome.await {
+                Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
+                    cluster.alarm("ownership: RAFT SPLIT answered OK before its commit".into());
+                }
+                Ok(Err(why)) if why.contains("differs") || why.contains("diverged") => {
+                    cluster.alarm(why);
+                }
+                outcome => tracing::info!("the split of cohort {cohort}: {outcome:?}"),
+            }
+            pause(100, 600).await;
+        }
+    }
+
+    async fn ambush(self: Rc<Self>, (stage, at, split): Moment) {
+        let cluster = &self.cluster;
+        if stage != Stage::Released {
+            for machine in &split.leaving {
+                self.pipe(*machine, 6, 4);
+            }
+        }
+        let ambush = self
+            .ambushes
+            .get(sim::below(self.ambushes.len() as u64) as usize);
+        let Some(ambush) = ambush.copied().filter(|_| sim::below(2) == 0) else {
+            return;
+        };
+        if ambush != Ambush::Minority && sim::below(3) > 0 {
+            let us_max = [500, 3000, 20_000][sim::below(3) as usize];
+            rt::sleep(std::time::Duration::from_micros(sim::below(us_max))).await;
+        }
+        if self.stop.get() {
+            return;
+        }
+        let (kind, one) = (
+            sim::below(6),
+            split.leaving[sim::below(3) as usize % split.leaving.len()],
+        );
+        let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
+        let is_victim = |machine: &&Rc<Machine>| match (ambush, kind) {
+            (Ambush::Minority, _) => machine.number != at && !leaves(machine),
+            (Ambush::Wipe, _) | (_, 0) => machine.number == one,
+            (_, 1) => leaves(machine) && machine.number != one,
+            (_, 2) => leaves(machine),
+            (_, 3) => machine.number == at,
+            (_, 4) => !leaves(machine),
+            _ => sim::below(2) == 0,
+        };
+        let victims: Vec<&Rc<Machine>> = cluster.machines.iter().filter(is_victim).collect();
+        let numbers: Vec<u64> = victims.iter().map(|one| one.number).collect();
+        tracing::info!("ambush: {ambush:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
+        for victim in victims {
+            strike(cluster, ambush, victim, at);
+        }
+    }
+}
+
+/// `at` is the machine on which the split has moved on.
+fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) {
+    let (number, Some(process)) = (victim.number, victim.process()) else {
+        return;
+    };
+    let cut_for_a_while = |links: Vec<(u64, u64)>| {
+        links.iter().for_each(|(from, to)| cut(*from, *to));
+        later(move || links.iter().for_each(|(from, to)| heal(*from, *to)));
+    };
+    match ambush {
+        Ambush::Kill => cluster.kill(victim),
+        Ambush::Crash if nemesis::may_crash(cluster, victim) => cluster.crash(victim),
+        Ambush::Wipe if may_wipe(cluster, victim) => cluster.wipe(victim),
+        Ambush::Crash | Ambush::Wipe => {}
+        Ambush::Cut => {
+            let others = (1..=cluster.setup.nodes).filter(|other| *other != number);
+            let ways = [0..1, 1..2, 0..2][sim::below(3) as usize].clone();
+            let links = |other| [(number, other), (other, number)][ways.clone()].to_vec();
+            cut_for_a_while(others.flat_map(links).collect());
+        }
+        Ambush::Minority => cut_for_a_while(vec![(at, number), (number, at)]),
+        Ambush::Stall(device) => {
+            device.set(number, Health::Stalled);
+            later(move || device.set(number, Health::Healthy));
+        }
+        Ambush::Pause => {
+            victim.pauses.update(|count| count + 1);
+            sim::suspend(process);
+            later(move || sim::resume(process));
+        }
+        Ambush::Checkpoint => on_node(victim, |running| async move {
+            drop(running.checkpoint().await);
+        }),
+        Ambush::Transfer => on_node(victim, |running| async move {
+            drop(running.transfer().await);
+        }),
+    }
+    if !victim.is_up() {
+        come_back(cluster, victim, 1500);
+    }
+}
+
+/// One learner of a cohort may lose its disk, as long as it has promised nothing to the new group.
+fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
+    let is_first = cluster.fellows(victim).iter().all(|one| !one.joins.get());
+    cluster.setup.is_durable() && is_first && cluster.is_learner(victim)
+}
+
+/// Whether every split has completed: each node is a member of its group, serves the slots that the splits have left
+/// to that group, and has no other keys; the groups' slots tile the whole range.
+pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
+    let splits = &cluster.entries.splits;
+    let mut served = Vec::new();
+    for machine in &cluster.machines {
+        let (number, group) = (machine.number, splits.destination(machine.number));
+        let running = machine.running().ok_or(format!("node {number} is down"))?;
+        let (state, group) = (running.state(), group.unwrap_or(0));
+        let is_member = state
+            .members
+            .iter()
+            .any(|one| one.member.id == state.node_id);
+        let is_splitting = state.members.iter().any(|one| one.leaves_for.is_some());
+        if running.group_id() != group || !is_member || is_splitting || !state.has_quorum {
+            return Err(format!("node {number} has not settled in group {group}"));
+        }
+        let expected = splits.slots(group, u64::MAX);
+        for slots in running.settled_slots() {
+            let slots = slots.map(|slots| slots.start..slots.end);
+            if slots != expected && !machine.is_witness {
+                return Err(format!("node {number} has {slots:?}, not {expected:?}"));
+            }
+        }
+        served.extend(expected);
+    }
+    served.sort_by_key(|slots| slots.start);
+    served.dedup();
+    let tile = |end, slots: &std::ops::Range<u16>| (slots.start == end).then_some(slots.end);
+    let count = cluster.setup.groups as usize + cluster.setup.splits.len();
+    match served.iter().try_fold(0, tile) == Some(16384) && served.len() == count {
+        true => Ok(()),
+        false => Err(format!("{count} groups are expected, not {served:?}")),
+    }
+}
