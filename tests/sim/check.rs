@@ -46,6 +46,30 @@ impl Model for Key {
     }
 }
 
+/// A stricter history that is much faster to decide: an uncertain write ends with the first reply that shows it, and
+/// is left out if none does.
+fn likely_history(singles: &[&Single]) -> Vec<Single> {
+    let shows = |one: &Single, value: &str| match &one.act {
+        Act::Get(Some(text)) | Act::Pop(Popped::One(text)) => {
+            let mut shown = text.split_inclusive(';');
+            shown.any(|part| value.split_inclusive(';').any(|own| own == part))
+        }
+        _ => false,
+    };
+    let narrowed = |one: &&Single| match &one.act {
+        Act::Set(value) | Act::Append(value, _) if one.ended == u64::MAX => {
+            let showing = singles.iter().filter(|other| shows(other, value));
+            let ended = showing.map(|other| other.ended).min()?.max(one.begun);
+            Some(Single {
+                ended,
+                ..(*one).clone()
+            })
+        }
+        _ => Some((*one).clone()),
+    };
+    singles.iter().filter_map(narrowed).collect()
+}
+
 fn key_is_linearizable(key: u64, singles: &[&Single]) -> Result<(), String> {
     let operation = |one: &&Single| Operation::<Key> {
         client_id: Some(one.client as u32),
@@ -54,6 +78,11 @@ fn key_is_linearizable(key: u64, singles: &[&Single]) -> Result<(), String> {
         op: one.act.clone(),
         metadata: None,
     };
+    let likely = likely_history(singles);
+    let history: Vec<_> = likely.iter().map(|one| operation(&one)).collect();
+    if check_operations_timeout(&history, Duration::from_secs(10)) == CheckResult::Ok {
+        return Ok(());
+    }
     let history: Vec<_> = singles.iter().map(operation).collect();
     match check_operations_timeout(&history, Duration::from_secs(300)) {
         CheckResult::Ok => Ok(()),
@@ -127,9 +156,14 @@ pub fn given(given: &[Given]) -> Result<(), String> {
     Ok(())
 }
 
+/// The part of [`all`] that is quick even where a run has ended with requests in flight.
+pub fn piped(history: &History) -> Result<(), String> {
+    pipelines::check(&history.piped.borrow(), &history.piped_texts.borrow())
+}
+
 /// Whether all that was recorded fits one order of events in real time.
 pub fn all(history: &History) -> Result<(), String> {
-    pipelines::check(&history.piped.borrow(), &history.piped_texts.borrow())?;
+    piped(history)?;
     singles(&history.singles.borrow())?;
     singles(&history.queues.borrow()).map_err(|why| format!("a queue: {why}"))?;
     given(&history.given.borrow())?;

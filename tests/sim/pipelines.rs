@@ -79,24 +79,31 @@ impl Worker {
         }
     }
 
-    /// Reads a key once all pipelines have ended.
+    /// Reads a key at the end, and notes how many commands had ended before.
     pub async fn read_piped(&self, session: &Session, key: u64) -> Result<(), Refusal> {
+        let known = self.history.piped.borrow().len();
         let text = match self.ask(session, &[format!("GET p{key}")]).await? {
             Reply::Nil => String::new(),
             reply => reply.text().to_string(),
         };
-        self.history.piped_texts.borrow_mut().push((key, text));
+        self.history
+            .piped_texts
+            .borrow_mut()
+            .push((key, known, text));
         Ok(())
     }
 }
 
 /// Whether all commands fit each of the last `texts`.
-pub fn check(piped: &[Piped], texts: &[(u64, String)]) -> Result<(), String> {
+pub fn check(piped: &[Piped], texts: &[(u64, usize, String)]) -> Result<(), String> {
     let mut texts = texts.to_vec();
     texts.sort();
     texts.dedup();
-    texts.iter().try_for_each(|(key, text)| {
-        let commands: Vec<&Piped> = piped.iter().filter(|one| one.key == *key).collect();
+    texts.iter().try_for_each(|(key, known, text)| {
+        let commands: Vec<&Piped> = piped[..*known]
+            .iter()
+            .filter(|one| one.key == *key)
+            .collect();
         check_key(&commands, text).map_err(|why| format!("p{key} is not linearizable: {why}"))
     })
 }

@@ -108,7 +108,7 @@ pub struct History {
     pub cached: RefCell<Vec<u64>>,
     /// The commands of `pipelines`, and what their keys held at the end.
     pub piped: RefCell<Vec<Piped>>,
-    pub piped_texts: RefCell<Vec<(u64, String)>>,
+    pub piped_texts: RefCell<Vec<(u64, usize, String)>>,
     pub counts: Cell<Counts>,
     next: Cell<u64>,
 }

@@ -158,7 +158,11 @@ impl Plan {
         });
         let history = slot.take();
         // What the histories say comes first: it says more.
-        match (history.map(|history| check::all(&history)), ended) {
+        let check = match ended.is_err() && self.setup.is_partitioned() {
+            true => check::piped,
+            false => check::all,
+        };
+        match (history.map(|history| check(&history)), ended) {
             (Some(Err(why)), Err(other)) => Err(format!(
                 "{why}
 and: {other}"

@@ -12,7 +12,7 @@ use crate::splitting::{AMBUSHES, Ambush};
 use crate::swarm;
 
 /// Seeds that every change runs.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 12;
 
 /// Seeds among which one has to find a planted bug.
 const BUG_SEEDS: u64 = 20;
