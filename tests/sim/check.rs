@@ -122,7 +122,20 @@ pub fn singles(singles: &[Single]) -> Result<(), String> {
         }
     }
     for (key, singles) in keys {
-        key_is_linearizable(key, &singles)?;
+        // A read can take effect together with an equal one that lies within it. Each such read would double the search.
+        let is_implied = |read: &Single| {
+            let is_within = |one: &Single| read.begun < one.begun && one.ended < read.ended;
+            matches!(read.act, Act::Get(_))
+                && singles
+                    .iter()
+                    .any(|one| is_within(one) && one.act == read.act)
+        };
+        let needed: Vec<&Single> = singles
+            .iter()
+            .copied()
+            .filter(|one| !is_implied(one))
+            .collect();
+        key_is_linearizable(key, &needed)?;
     }
     Ok(())
 }
