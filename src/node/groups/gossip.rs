@@ -28,7 +28,7 @@ use crate::rt::{self, net};
 use super::{Flag, GROUPS, Groups};
 
 /// Key of the groups' members in the meta store.
-const STORED_MAP: &str = "groups";
+pub const STORED_MAP: &str = "groups";
 
 pub(super) struct Gossip {
     due_ms: Cell<u64>,
@@ -249,6 +249,10 @@ impl Groups {
                 .call_apart(&leader, self.question(true));
             self.take_answer(call).await;
             return;
+        }
+        // A node that began with another's checkpoint has met no split, and may know no group but its own.
+        if self.cluster.map.borrow().has_gap() {
+            self.poll(own, false).await;
         }
         let ids: Vec<u16> = self
             .cluster

@@ -62,7 +62,7 @@ use crate::rt::{self, net};
 pub use forwarder::Forwarded;
 use forwarder::Forwarder;
 use gossip::Gossip;
-pub use gossip::{Routes, stored_map};
+pub use gossip::{Routes, STORED_MAP, stored_map};
 use usage::Usage;
 
 const GROUPS: u8 = 80;

@@ -196,6 +196,7 @@ pub async fn start_raft_on(
     let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
     let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
     state_machine.map.replace(stored_map(&meta));
+    state_machine.meta.replace(Rc::downgrade(&meta));
     let mut options = group_options(config, &own, is_new && beginning == Beginning::Alone);
     options.may_vote = !is_behind;
     let transport = listen(config, own.id, address.is_some(), is_shared(layout)).await?;

@@ -16,8 +16,10 @@ use crate::checkpoint::{Origin, Store, Writer};
 use crate::clock;
 use crate::error::Unavailable;
 use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS, SPLIT_WAIT_MS};
+use crate::log::meta::Meta;
 use crate::log::{Log, Position};
 use crate::node::cluster::group_map::GroupMap;
+use crate::node::groups::STORED_MAP;
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
@@ -40,6 +42,8 @@ pub struct StateMachine {
     pub membership: RefCell<Bytes>,
     /// The groups of the cluster. A split in the log adds to them.
     pub map: Rc<RefCell<GroupMap>>,
+    /// Where the map is kept across restarts.
+    pub meta: RefCell<Weak<Meta>>,
     /// Shards that have not captured their part of the checkpoint under way, and who waits.
     capturing: RefCell<Option<Capturing>>,
     /// A checkpoint that another node sends.
@@ -105,6 +109,7 @@ impl StateMachine {
             applied_index: Cell::new(newest.map(|meta| meta.origin.index)),
             membership: RefCell::new(membership.unwrap_or_default().into()),
             map: Rc::default(),
+            meta: RefCell::default(),
             capturing: RefCell::new(None),
             incoming: Incoming::default(),
             saves: Saves::default(),
@@ -228,8 +233,19 @@ impl StateMachine {
             .unwrap_or(Err("the node is stopping".to_string()));
         let writer = captured.map_err(io::Error::other)?;
         self.sync_log(position.index).await?;
+        self.sync_map().await?;
         let meta = writer.finish().await?;
         Ok(meta_of(&meta.origin))
+    }
+
+    /// Makes the map of the groups durable: a restart does not meet the splits that a checkpoint covers.
+    async fn sync_map(&self) -> io::Result<()> {
+        let (meta, seeds) = (self.meta.borrow().upgrade(), self.map.borrow().seeds());
+        let has_groups = !self.map.borrow().is_empty();
+        match meta.filter(|meta| has_groups && meta.get(STORED_MAP).as_ref() != Some(&seeds)) {
+            Some(meta) => meta.put(STORED_MAP, seeds).await,
+            None => Ok(()),
+        }
     }
 
     /// Waits until the log is durable up to `index`. A member applies what a quorum of others has
