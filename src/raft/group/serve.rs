@@ -21,6 +21,10 @@ impl Group {
         mut request: AppendEntriesRequest<Types>,
     ) -> io::Result<AppendEntriesResponse<Types>> {
         let vote = request.vote;
+        // openraft notes the commit index even of a request that it rejects, and would pass the old group's on.
+        if let Some(own) = self.voters.saved_vote() {
+            hide_later_group(vote, own)?;
+        }
         let stopped_at = self.stop_at_split(&mut request);
         if self.pending.is_blocked() {
             self.note_leader_hint(vote);
