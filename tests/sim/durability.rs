@@ -22,7 +22,7 @@ use quorate::slot::slot_of;
 
 use crate::cluster::{Cluster, Machine, number_at};
 use crate::nemesis::all_are_voters;
-use crate::ownership::Splits;
+use crate::ownership::{Split, Splits};
 
 /// Every entry that any leader has created, and which of them are committed.
 #[derive(Default)]
@@ -248,11 +248,21 @@ fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), Str
 
 /// A client has just been answered for the write of `marker` to `key` at `level`.
 pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str) {
-    let checked = cluster.entries.find(slot_of(key.as_bytes()), marker);
+    let slot = slot_of(key.as_bytes());
+    let checked = cluster.entries.find(slot, marker);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
     let checked = checked.and_then(|at| {
         check_quorum(cluster, at, matches!(level, "high" | "all"))?;
         let needs_all = level == "all" && !cluster.has_changed_voters.get();
+        // If the slot has moved since, the voters of its new group will do as well.
+        let splits = cluster.entries.splits.committed();
+        let has_taken_over = |split: &Split| {
+            let slots = cluster.entries.splits.slots(split.group, u64::MAX);
+            let has = |number: &u64| cluster.machine(*number).has(at, true);
+            let is_owner = slots.is_some_and(|slots| slots.contains(&slot));
+            is_owner && split.at.index > at.index && split.leaving.iter().all(has)
+        };
+        let needs_all = needs_all && !splits.iter().any(has_taken_over);
         let mut voters = cluster
             .with_data()
             .filter(|one| cluster.entries.is_voter(at, one));
@@ -262,7 +272,9 @@ pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str) {
         }
     });
     if let Err(why) = checked {
-        cluster.alarm(format!("durability: +OK at {level} for {marker}: {why}"));
+        cluster.alarm(format!(
+            "durability: +OK at {level} for {marker} in slot {slot}: {why}"
+        ));
     }
 }
 
