@@ -120,9 +120,13 @@ pub async fn learn(cluster: Weak<Cluster>) {
         {
             tracing::warn!("{error}");
         }
+        // Until it has joined, there was nobody to ask.
+        let has_asked = !cluster.rpc.group.state().members.is_empty();
         drop(cluster);
         rt::sleep(pause).await;
-        pause = (2 * pause).min(ASK_LAST);
+        if has_asked {
+            pause = (2 * pause).min(ASK_LAST);
+        }
     }
 }
 
