@@ -27,7 +27,7 @@ use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::{self, Beginning, Cluster, Preference};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::touches::Touches;
-use crate::node::groups::{Groups, stored_map};
+use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
 use crate::raft::{
@@ -195,10 +195,8 @@ pub async fn start_raft_on(
     let (log, clocks) = (timed(log, clockwork.clone()), clockwork.clone());
     let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
     let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
-    state_machine.map.replace(stored_map(&meta));
-    state_machine.meta.replace(Rc::downgrade(&meta));
-    let mut options = group_options(config, &own, is_new && beginning == Beginning::Alone);
-    options.may_vote = !is_behind;
+    state_machine.keep_map_in(&meta);
+    let options = group_options(config, &own, is_new.then_some(&beginning), is_behind);
     let transport = listen(config, own.id, address.is_some(), is_shared(layout)).await?;
     let (entries, way, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
     let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
@@ -301,13 +299,20 @@ pub(super) fn keep_no_longer(log: &dyn Log) -> Result<(), Fatal> {
     marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
 }
 
-fn group_options(config: &Config, own: &Member, begins_alone: bool) -> GroupOptions {
+fn group_options(
+    config: &Config,
+    own: &Member,
+    beginning: Option<&Beginning>,
+    is_behind: bool,
+) -> GroupOptions {
+    let begins_alone = beginning == Some(&Beginning::Alone);
     let first_voters = begins_alone.then(|| own.clone()).into_iter().collect();
     GroupOptions {
         heartbeat_ms: config.cluster_heartbeat().as_millis() as u64,
         election_ms_min: config.cluster_election().as_millis() as u64,
         election_ms_max: config.cluster_election_max().as_millis() as u64,
         is_witness: config.is_witness(),
+        may_vote: !is_behind,
         ..GroupOptions::member(own.id, first_voters)
     }
 }

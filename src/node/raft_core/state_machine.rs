@@ -19,7 +19,7 @@ use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS, SPLIT_WAIT_MS
 use crate::log::meta::Meta;
 use crate::log::{Log, Position};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::groups::STORED_MAP;
+use crate::node::groups::{STORED_MAP, stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
@@ -43,7 +43,7 @@ pub struct StateMachine {
     /// The groups of the cluster. A split in the log adds to them.
     pub map: Rc<RefCell<GroupMap>>,
     /// Where the map is kept across restarts.
-    pub meta: RefCell<Weak<Meta>>,
+    meta: RefCell<Weak<Meta>>,
     /// Shards that have not captured their part of the checkpoint under way, and who waits.
     capturing: RefCell<Option<Capturing>>,
     /// A checkpoint that another node sends.
@@ -236,6 +236,12 @@ impl StateMachine {
         self.sync_map().await?;
         let meta = writer.finish().await?;
         Ok(meta_of(&meta.origin))
+    }
+
+    /// Loads the map of the groups from `meta`, and stores it there from now on.
+    pub fn keep_map_in(&self, meta: &Rc<Meta>) {
+        self.map.replace(stored_map(meta));
+        self.meta.replace(Rc::downgrade(meta));
     }
 
     /// Makes the map of the groups durable: a restart does not meet the splits that a checkpoint covers.
