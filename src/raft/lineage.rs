@@ -7,10 +7,11 @@
 //! and Raft's own rules make a node that has forked ignore the old group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use super::codec;
 use super::member::Member;
-use super::types::{LeaderId, LogId, Membership, Node};
+use super::types::{LeaderId, LogId, Membership, Node, Vote};
 
 /// Terms of one group: thirty years of an election a second.
 const TERMS_PER_GROUP: u64 = 1_000_000_000;
@@ -26,6 +27,17 @@ pub fn group_of(term: u64) -> u16 {
 /// A term as people see it: without its group.
 pub fn shown_term(term: u64) -> u64 {
     term % TERMS_PER_GROUP
+}
+
+/// Keeps this node's vote from a member of the group that it has left, which would adopt the term.
+///
+/// # Errors
+/// `own` is of a later group than `sender`.
+pub(super) fn hide_later_group(sender: Vote, own: Vote) -> io::Result<()> {
+    match group_of(own.leader_id.term) > group_of(sender.leader_id.term) {
+        true => Err(io::Error::other("this node has left the group in a split")),
+        false => Ok(()),
+    }
 }
 
 /// A step of a split, as the state machine meets it.

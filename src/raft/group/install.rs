@@ -7,10 +7,10 @@ use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 
 use super::Group;
-use super::split::hide_later_group;
 use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
+use crate::raft::lineage::hide_later_group;
 use crate::raft::peers::Checkpoint;
 use crate::raft::types::{LogId, Types, Vote};
 

@@ -9,10 +9,11 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
+use crate::raft::lineage::hide_later_group;
 use crate::raft::types::{LogId, Types, Vote};
 
 use super::Group;
-use super::split::{FORK_POLL, hide_later_group};
+use super::split::FORK_POLL;
 
 impl Group {
     /// Entries, or a heartbeat, of a leader.
@@ -81,7 +82,9 @@ impl Group {
         self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
+        let candidate = request.vote;
         let answer = self.raft.vote(request).await.map_err(unanswered)?;
+        hide_later_group(candidate, answer.vote)?;
         #[cfg(feature = "sim")]
         if answer.vote_granted {
             crate::raft::probe::report_answer(answer.vote, None);
@@ -101,7 +104,10 @@ impl Group {
         self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
-        self.raft.pre_vote(request).await.map_err(unanswered)
+        let candidate = request.vote;
+        let answer = self.raft.pre_vote(request).await.map_err(unanswered)?;
+        hide_later_group(candidate, answer.vote)?;
+        Ok(answer)
     }
 
     /// A leader's word that it leaves the lead to a node, this one or another.

@@ -244,14 +244,3 @@ impl Group {
         Ok(())
     }
 }
-
-/// Keeps this node's vote from a leader of the group that it has left: that leader would adopt the term.
-///
-/// # Errors
-/// `own` is of a later group than `sender`.
-pub(super) fn hide_later_group(sender: Vote, own: Vote) -> io::Result<()> {
-    match group_of(own.leader_id.term) > group_of(sender.leader_id.term) {
-        true => Err(io::Error::other("this node has left the group in a split")),
-        false => Ok(()),
-    }
-}

@@ -28,6 +28,7 @@ use super::serving::{Served, refuse, written};
 use crate::limits::{PEER_CHECKPOINT_KEPT_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::applier::Chunks;
+use crate::raft::lineage::hide_later_group;
 use crate::raft::types::{LogId, Types, Vote};
 use crate::raft::wire::{self, Meta};
 use crate::rt;
@@ -93,6 +94,7 @@ impl Receiver {
         meta: Meta,
     ) -> Result<Announced, String> {
         let (own_vote, committed) = look(group).await?;
+        hide_later_group(vote, own_vote).map_err(|error| error.to_string())?;
         if own_vote > vote {
             return Ok(Announced::Done(SnapshotResponse::new(own_vote)));
         }
