@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Instant;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
@@ -26,6 +27,7 @@ impl Group {
         if let Some(own) = self.voters.saved_vote() {
             hide_later_group(vote, own)?;
         }
+        self.reject_if_diverged(&request)?;
         let stopped_at = self.stop_at_split(&mut request);
         if self.pending.is_blocked() {
             self.note_leader_hint(vote);
@@ -50,6 +52,25 @@ impl Group {
             return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
         }
         Ok(answer)
+    }
+
+    /// Refuses entries that would replace applied ones. A learner meets them if it has outlived a crash in which all
+    /// voters lost unsynced entries; openraft would skip them as known.
+    fn reject_if_diverged(&self, request: &AppendEntriesRequest<Types>) -> io::Result<()> {
+        let Some(committed) = self.raft.metrics().borrow_watched().local_committed else {
+            return Ok(());
+        };
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let ids = request.prev_log_id.into_iter().chain(entries);
+        let mut known = ids.take_while(|id| id.index <= committed.index);
+        if !known.any(|id| id > committed) {
+            return Ok(());
+        }
+        let why = "this node has applied entries that the voters lost in a crash: restart it with an empty directory";
+        if !self.vote_state.has_diverged.replace(true) {
+            tracing::error!("{why}");
+        }
+        Err(io::Error::other(why))
     }
 
     /// Nothing is acknowledged to the leader of `vote` that storage has not completed.

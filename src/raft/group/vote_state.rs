@@ -44,6 +44,8 @@ pub(super) struct VoteState {
     /// What is kept of the log.
     pub retention: Retention,
     pub splitting: Splitting,
+    /// A leader has contradicted an applied entry, and that was logged.
+    pub has_diverged: Cell<bool>,
     /// Set while this node changes the membership or hands over.
     changing: Cell<bool>,
     /// Set while leadership is handed over: nothing is proposed.
@@ -77,6 +79,7 @@ impl VoteState {
             leader_hint: Cell::new(None),
             retention: Retention::default(),
             splitting: Splitting::default(),
+            has_diverged: Cell::new(false),
             changing: Cell::new(false),
             handing_over: Cell::new(false),
             is_leaving: Cell::new(false),
