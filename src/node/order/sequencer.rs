@@ -117,6 +117,8 @@ pub struct State {
     pub outgoing: VecDeque<Outgoing>,
     /// Batches that were applied and whose replies wait for every voter, with their indexes.
     at_all: Vec<(u64, Arc<Local>)>,
+    /// The index of the last fork entry that was applied, or 0. Earlier entries are another group's.
+    fork_index: u64,
     /// The digest that the next entry is to ask for.
     pub digest_due: Option<OrderSlice>,
     /// Index of the last entry that had batches.
@@ -212,6 +214,7 @@ impl Sequencer {
         writer.push(entry::LEADER, &command);
         let mut state = self.state.borrow_mut();
         if split.is_fork {
+            state.fork_index = position.index;
             state.leave_group();
         }
         state.looked_ms = 0;
@@ -277,6 +280,11 @@ impl Sequencer {
         state.fresh = true;
         drop(state);
         self.parker.notify();
+    }
+
+    /// Whether the entry at `index` is one of a group that this node has left.
+    pub fn precedes_fork(&self, index: u64) -> bool {
+        index < self.state.borrow().fork_index
     }
 
     /// Index of the last entry with batches.
@@ -380,6 +388,7 @@ impl State {
             rng: Rng::new(clock::now_us()),
             outgoing: VecDeque::new(),
             at_all: Vec::new(),
+            fork_index: 0,
             digest_due: None,
             written_index: 0,
             room: Eviction::default(),

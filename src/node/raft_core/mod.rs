@@ -170,7 +170,8 @@ impl Raft {
                 let need = Need::AllVoters;
                 let patience = Duration::from_millis(ALL_VOTERS_MS);
                 let found = copies.wait(Want { index, need }, patience).await;
-                sequencer.release(local, found.is_enough);
+                // A new group's leader cannot vouch for the old group's voters.
+                sequencer.release(local, found.is_enough && !sequencer.precedes_fork(index));
             });
         }
         if let Some(cluster) = &self.cluster {
