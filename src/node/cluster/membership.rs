@@ -327,7 +327,12 @@ impl Cluster {
     }
 
     async fn try_to_settle(&self, beginning: &Beginning, tries: &mut u32) {
-        while !self.is_settled(beginning) {
+        // The entry that lists a new learner may yet be truncated: it asks until the leader has answered.
+        let awaits_answer = || {
+            let is_pending = self.rpc.group.state().role == Role::Learner;
+            self.is_new && self.preference.is_learner && is_pending
+        };
+        while !self.is_settled(beginning) || awaits_answer() {
             let taken_in = match beginning {
                 Beginning::Found(expected) => self.begin_among_found(*expected, *tries).await,
                 Beginning::Alone => self.ask_for_a_place(&[]).await,
