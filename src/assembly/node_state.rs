@@ -18,7 +18,8 @@ use super::replicaof_thread::ReplicaofState;
 /// How the Raft core saw the cluster last.
 pub(crate) struct NodeState {
     leads: AtomicBool,
-    slots: Mutex<SlotRange>,
+    /// Its group's slots, and whether it is going to a new group.
+    slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
     pub replicaof: Arc<ReplicaofState>,
     pub backups: Arc<BackupScheduler>,
@@ -71,7 +72,7 @@ impl NodeState {
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }
-        *self.slots.lock() = engine.slots();
+        *self.slots.lock() = (engine.slots(), engine.is_changing_group());
         self.leads.store(leads, Ordering::Release);
         self.wake();
         self.replicaof
@@ -119,7 +120,13 @@ impl NodeState {
 
     /// The slots of this node's group.
     pub fn slots(&self) -> SlotRange {
-        *self.slots.lock()
+        self.slots.lock().0
+    }
+
+    /// Whether `group` has split off without this node.
+    pub fn is_left_by(&self, group: u64) -> bool {
+        let (slots, is_changing) = *self.slots.lock();
+        !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)
     }
 
     pub fn view(&self) -> ClusterView {

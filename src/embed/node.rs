@@ -17,7 +17,7 @@ use crate::error::Fatal;
 use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
 use crate::node::ClusterView;
 use crate::server::ConnectionEvents;
-use crate::slot::{SlotRange, shard_of, slot_of};
+use crate::slot::{shard_of, slot_of};
 use crate::sync::block_on;
 
 use super::builder::Builder;
@@ -180,8 +180,8 @@ impl Node {
             Error::Command(text.into())
         };
         let changes = self.0.changes.as_ref().ok_or_else(none)?;
-        let (slots, group) = (self.0.node_state.slots(), group_of(from));
-        if slots != SlotRange::ALL && group >= u64::from(slots.end) {
+        let group = group_of(from);
+        if self.0.node_state.is_left_by(group) {
             let text =
                 format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
             return Err(Error::Command(text));

@@ -248,6 +248,12 @@ impl Engine {
         self.catalog.slots()
     }
 
+    /// Whether this node is going to a new group, whose slots it does not have yet; on the Raft core only.
+    pub fn is_changing_group(&self) -> bool {
+        let group = self.raft.as_ref().map(|raft| &raft.group);
+        group.is_some_and(|group| group.is_leaving_group() || group.id() != self.slots().start)
+    }
+
     /// How this node sees its cluster now; on the Raft core only.
     pub fn cluster_view(&self) -> Option<ClusterView> {
         self.raft.as_ref().map(Raft::cluster_view)

@@ -46,6 +46,11 @@ impl Group {
         at.map_or(0, |at| group_of(at.leader_id.term))
     }
 
+    /// Whether a split entry has this node leave, and it has not forked yet.
+    pub fn is_leaving_group(&self) -> bool {
+        self.destination(self.members_now().membership()).is_some()
+    }
+
     /// Whether node `id` will receive the entries that are appended from now on.
     pub fn replicates_to(&self, id: u64) -> bool {
         let metrics = self.raft.metrics();

@@ -201,7 +201,7 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
             (gap.status, gap.header("quorate-first")),
             (410, &forked.to_string()[..])
         );
-        assert_eq!(pair.resume(0, in_new).status, 400);
+        eventually("a refusal", || pair.resume(0, in_new).status == 400);
         let mut events = pair.feed(1, 0);
         pair.set("foo");
         assert!(expect(&mut events, "set", Some("foo")) > in_new);
