@@ -178,7 +178,7 @@ fn notifications_list_the_keys_of_a_command_in_order() {
     let (mut listener, mut wire) = (server.wire(), server.wire());
     listener.run("SUBSCRIBE __keyevent@0__:set");
     for _ in 0..20 {
-        assert_eq!(wire.run("MSET a 1 b 1 c 1 d 1 e 1 f 1"), ok());
+        assert_eq!(wire.run("MSET a 1 b 1 x 1 d 1 e 1 f 1"), ok());
         for key in KEYS {
             assert_eq!(listener.reply().elements()[2], bulk(key));
         }
@@ -199,7 +199,7 @@ fn a_confined_script_holds_up_only_its_own_shard() {
     long.send(command(&["EVAL", SCRIPT, "1", "b", "forever"]));
     assert!(long.is_silent_for(Duration::from_millis(300)));
     for wire in &mut wires {
-        wire.send(command(&["EVAL", SCRIPT, "1", "a"]));
+        wire.send(command(&["EVAL", SCRIPT, "1", "x"]));
     }
     crate::kit::eventually("a script on the other shard", || {
         wires
