@@ -1,0 +1,181 @@
+"""What partitioning costs. All groups have three nodes with one executor each.
+
+split: the longest wait of clients on all six nodes while three become six. forward: the latency of a command at a
+node of another group, with delayed links. cpu: a leader's CPU per request with one group and with four. traffic: bytes
+between idle groups, read with `ss`.
+"""
+
+import argparse
+import re
+import socket
+import statistics
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from . import distance, harness, resp
+from .distance import CPUS
+from .harness import RANDOM, Server
+
+OPTIONS = ["--cores", 1, "--spin-us", 0]
+# Slot 3300: in the first of up to four groups.
+KEY = f"{{b}}:{RANDOM}"
+IDLE_S = 10
+
+
+def await_groups(nodes: list[Server], count: int) -> None:
+    def is_settled(node: Server) -> bool:
+        info = node.info("cluster")
+        is_clean = info.get("cluster_groups") == str(count) and info.get("cluster_unowned_keys") == "0"
+        return is_clean and "cluster_state:ok" in node.ask("CLUSTER", "INFO")
+
+    harness.until(lambda: all(map(is_settled, nodes)), f"{count} groups")
+
+
+def partitioned(stack: ExitStack, binary: Path, count: int, cpus: str,
+                reached_at: Callable[[int], int] = lambda port: port) -> list[list[Server]]:
+    """The groups in the order of their slots, each with its leader first. Peers connect to `reached_at(peer port)`."""
+    if count == 1:
+        return [harness.cluster(stack, binary, OPTIONS, cpus, reached_at)]
+    free = harness.ports(6 * count)
+    ports = dict(zip(free[::2], free[1::2]))  # noqa: B905
+    members = {port: f"127.0.0.1:{port}@{reached_at(peer_port)}" for port, peer_port in ports.items()}
+    common = [*OPTIONS, "--cluster-peers", ",".join(members.values()), "--expect", 3 * count, "--groups", count]
+    nodes = [harness.launch(stack, binary, port, [*common, "--peer-port", peer, "--announce-address", members[port]],
+                            cpus) for port, peer in ports.items()]
+    await_groups(nodes, count)
+    nodes.sort(key=lambda node: node.info("raft")["raft_role"] != "leader")
+    nodes.sort(key=lambda node: int(node.info("cluster")["cluster_group"]))
+    return [nodes[at:at + 3] for at in range(0, len(nodes), 3)]
+
+
+def longest_wait_s(port: int, done: threading.Event) -> float:
+    """Writes and reads keys of all slots, one request at a time. An error reply fails it."""
+    longest_s, number = 0.0, 0
+    with socket.create_connection(("127.0.0.1", port), harness.TIMEOUT_S) as client, client.makefile("rb") as replies:
+        while not done.is_set():
+            number += 1
+            start = time.monotonic()
+            client.sendall(harness.encode("INCR" if number % 2 else "GET", f"counter:{number % 1000}"))
+            resp.parse(replies)
+            longest_s = max(longest_s, time.monotonic() - start)
+    return longest_s
+
+
+def split_once(binary: Path, keys: int) -> tuple[float, float]:
+    """The longest wait in ms from `RAFT SPLIT` until both groups have dropped the other's keys, and that time in s."""
+    with ExitStack() as stack:
+        nodes = harness.cluster(stack, binary, OPTIONS, CPUS)
+        harness.pipe(nodes[0], (harness.encode("SET", f"key:{at}", "v" * 32) for at in range(keys)))
+        seed = nodes[0].info("raft")["raft_leader_address"]
+        seed = re.findall(rf"{seed}@\d+", nodes[0].ask("CLUSTER", "NODES"))[0]
+        learners = [harness.quorate(stack, binary, [*OPTIONS, "--join", seed, "--join-as", "learner"], CPUS)
+                    for _ in range(3)]
+        nodes += learners
+        pool, done = stack.enter_context(ThreadPoolExecutor(len(nodes))), threading.Event()
+        stack.callback(done.set)
+        harness.until(lambda: all(node.ask("DBSIZE") == keys for node in learners), "the learners")
+        clients = [pool.submit(longest_wait_s, node.port, done) for node in nodes]
+        start = time.monotonic()
+        nodes[0].ask("RAFT", "SPLIT", *(f"127.0.0.1:{node.port}" for node in learners))
+        await_groups(nodes, 2)
+        done.set()
+        return 1000 * max(client.result() for client in clients), time.monotonic() - start
+
+
+def split(options: argparse.Namespace) -> None:
+    waits_ms, totals_s = zip(*(split_once(options.quorate, options.keys) for _ in range(options.splits)))  # noqa: B905
+    harness.header("keys", "splits", "longest wait: median ms", "worst ms", "whole split: median s")
+    harness.row(options.keys, options.splits, statistics.median(waits_ms), max(waits_ms), statistics.median(totals_s))
+
+
+def median_latency_ms(node: Server, *words: str) -> float:
+    waits, address = [], ("127.0.0.1", node.port)
+    with socket.create_connection(address, harness.TIMEOUT_S) as client, client.makefile("rb") as replies:
+        for _ in range(50):
+            start = time.monotonic()
+            client.sendall(harness.encode(*words))
+            resp.parse(replies)
+            waits.append(1000 * (time.monotonic() - start))
+    return statistics.median(waits)
+
+
+def forward(options: argparse.Namespace) -> None:
+    generator = harness.build_generator()
+    trip_ms = distance.round_trip_ms(generator, 10)
+    harness.header("round trip ms", "command", "at its leader ms", "at another group ms", "added round trips")
+    with ExitStack() as stack:
+        own, other = partitioned(stack, options.quorate, 2, CPUS, distance.delayed(stack, generator, 10))
+        for words in (["SET", KEY, "v"], ["GET", KEY]):
+            rounds = [[median_latency_ms(node, *words) for node in (own[0], other[1])] for _ in range(options.rounds)]
+            direct, forwarded = (statistics.median(one[at] for one in rounds) for at in range(2))
+            harness.row(trip_ms, words[0], direct, forwarded, (forwarded - direct) / trip_ms)
+
+
+def cpu(options: argparse.Namespace) -> None:
+    harness.header("command", "P", "1 group µs", "4 groups µs", "ratio", "range")
+    with ExitStack() as stack:
+        leaders = [partitioned(stack, options.quorate, count, "0")[0][0] for count in (1, 4)]
+        for words, depth in [(one, depth) for one in (["set", KEY, "v"], ["get", KEY]) for depth in (1, 16)]:
+            count = 50_000 if depth == 1 else 500_000
+            load = [["-r", "100000", "-P", str(depth), "-n", str(count), *words]]
+            rounds = [[sum(harness.cpu_us([one], partial(harness.benchmark, one, load))) / count for one in leaders]
+                      for _ in range(options.rounds)]
+            ratios = sorted(four / one for one, four in rounds)
+            medians = (statistics.median(one[at] for one in rounds) for at in range(2))
+            harness.row(words[0].upper(), depth, *medians, statistics.median(ratios),
+                        f"{ratios[0]:.2f} to {ratios[-1]:.2f}")
+
+
+def received_bytes() -> dict[tuple[int, int], int]:
+    """TCP payload so far, by the ids of the sending and the receiving process."""
+    listing = subprocess.run(["ss", "-HOtinp", "dst", "127.0.0.1"], capture_output=True, text=True, check=True).stdout
+    sockets = {}
+    for line in listing.splitlines():
+        owner, received = re.search(r"pid=(\d+)", line), re.search(r"bytes_received:(\d+)", line)
+        if owner:
+            local, remote = line.split()[3:5]
+            sockets[local, remote] = int(owner[1]), int(received[1]) if received else 0
+    totals: dict[tuple[int, int], int] = {}
+    for (local, remote), (receiver, count) in sockets.items():
+        if (remote, local) in sockets:
+            pair = sockets[remote, local][0], receiver
+            totals[pair] = totals.get(pair, 0) + count
+    return totals
+
+
+def traffic(options: argparse.Namespace) -> None:
+    harness.header("groups", "leader, to and from other groups B/s", "leader, within its group B/s", "leader CPU %")
+    for count in (1, 2, 4, 8):
+        with ExitStack() as stack:
+            groups = partitioned(stack, options.quorate, count, CPUS)
+            group_of = {node.process.pid: at for at, group in enumerate(groups) for node in group}
+            leader = groups[-1][0]
+            time.sleep(3)
+            before = received_bytes()
+            cpu_us = sum(harness.cpu_us([leader], partial(time.sleep, IDLE_S)))
+            rates = {False: 0.0, True: 0.0}
+            for pair, total in received_bytes().items():
+                if leader.process.pid in pair and all(pid in group_of for pid in pair):
+                    rates[group_of[pair[0]] == group_of[pair[1]]] += (total - before.get(pair, 0)) / IDLE_S
+            harness.row(count, round(rates[False]), round(rates[True]), cpu_us / IDLE_S / 1e4)
+
+
+PARTS = {"split": split, "forward": forward, "cpu": cpu, "traffic": traffic}
+
+
+def main(argv: list[str]) -> int:
+    parser = harness.parser(__doc__)
+    parser.add_argument("--parts", nargs="+", choices=list(PARTS), default=list(PARTS))
+    parser.add_argument("--splits", type=int, default=30)
+    parser.add_argument("--keys", type=int, default=100_000, help="loaded before each split")
+    options = parser.parse_args(argv)
+    for part in options.parts:
+        PARTS[part](options)
+        print()
+    return 0
