@@ -45,14 +45,13 @@ fn requests_and_replies_are_the_same() {
         }
         assert_eq!(connections[0].ask("SUBSCRIBE news").as_deref(), Some("*3"));
         (0..5).for_each(|_| drop(connections[0].line()));
-        server.wire().run("PUBLISH news today");
+        // One connection for both: the server may not have seen a dropped one close yet.
+        let mut plain = server.wire();
+        plain.run("PUBLISH news today");
         assert_eq!(connections[0].line().as_deref(), Some("*3"));
         assert_eq!(connections[1].ask("QUIT").as_deref(), Some("+OK"));
         assert!(connections[1].ends_cleanly());
-        assert_eq!(
-            server.wire().run("CLIENT KILL TYPE normal SKIPME yes"),
-            integer(6)
-        );
+        assert_eq!(plain.run("CLIENT KILL TYPE normal SKIPME yes"), integer(6));
         assert!(connections[2].ends_cleanly());
     }
 }

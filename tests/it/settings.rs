@@ -222,8 +222,16 @@ fn scan_meets_every_key_that_stays() {
             wire.run("DBSIZE") == integer(3000)
         });
         wire.run("SADD types a");
-        let sets = wire.run("SCAN 0 COUNT 100000 TYPE set");
-        assert_eq!(sets.elements()[1], Value::Array(vec![bulk("types")]));
+        let (mut sets, mut cursor) = (Vec::new(), "0".to_string());
+        loop {
+            let reply = wire.run(&format!("SCAN {cursor} COUNT 100000 TYPE set"));
+            sets.extend_from_slice(reply.elements()[1].elements());
+            cursor = reply.elements()[0].text();
+            if cursor == "0" {
+                break;
+            }
+        }
+        assert_eq!(sets, [bulk("types")]);
         assert!(matches!(wire.run("SCAN nonsense"), Value::Error(_)));
         assert_eq!(wire.run("KEYS stays:12?").elements().len(), 10);
         let drawn = wire.run("RANDOMKEY").text();
