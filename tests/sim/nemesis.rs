@@ -59,6 +59,8 @@ pub enum Fault {
     Pause,
     /// Links drop one direction for a while.
     OneWay,
+    /// Processes are out of descriptors for a while.
+    Descriptors,
 }
 
 /// Faults that go on in the background. Those that matter most are listed twice.
@@ -74,6 +76,7 @@ pub const OUTAGES: &[Fault] = &[
     Fault::Pause,
     Fault::OneWay,
     Fault::OneWay,
+    Fault::Descriptors,
 ];
 
 pub const ALL: &[Fault] = &[
@@ -133,6 +136,7 @@ pub async fn rage(
             Fault::Full(device) => outages::degrade(cluster, device, Health::Full),
             Fault::Pause => outages::suspend(cluster),
             Fault::OneWay => outages::cut_one_way(cluster),
+            Fault::Descriptors => outages::exhaust_descriptors(cluster),
             Fault::BadDisk => count(bad_disk::story(cluster, &reader).await),
             Fault::ForgottenTail => count(stories::forgotten_tail(cluster).await),
             Fault::ForgottenVote => count(stories::forgotten_vote(cluster).await),

@@ -61,8 +61,19 @@ pub fn cut_one_way(cluster: &Cluster) {
     }
 }
 
-/// Ends the pause and the disk faults of `machine`.
+/// Some machines can open no socket, and need some: their connections to another machine break.
+pub fn exhaust_descriptors(cluster: &Cluster) {
+    for machine in victims(cluster) {
+        let one = machine.number;
+        sim::net::set_out_of_descriptors(one, true);
+        sim::net::break_between(one, cluster.any().number);
+        later(move || sim::net::set_out_of_descriptors(one, false));
+    }
+}
+
+/// Ends the pause, the descriptor shortage and the disk faults of `machine`.
 pub fn end(machine: &Machine) {
+    sim::net::set_out_of_descriptors(machine.number, false);
     for device in Device::ALL {
         device.set(machine.number, Health::Healthy);
     }

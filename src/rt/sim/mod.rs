@@ -9,6 +9,7 @@
 //!   the seed alone.
 //! - Time stands still but for [`POLL_NS`] a poll, and goes to the next timer where nothing is
 //!   ready.
+//! - A node's new task is polled inside [`spawn`], so a borrow held across it panics as in the product.
 //! - A task belongs to the process whose task spawned it. A process that was killed never runs
 //!   again; its sockets end as a kernel, or a dead machine, ends them.
 //!
@@ -28,7 +29,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tasks::Tasks;
+use tasks::{Taken, Tasks};
 
 /// What running a task once takes, at most, in virtual ns.
 const POLL_NS: u64 = 1000;
@@ -155,12 +156,18 @@ impl World {
     fn step(&self) {
         let draw = draw();
         let next = self.tasks.borrow_mut().take_ready(draw);
-        let Some((id, process, mut future, waker)) = next else {
+        let Some(task) = next else {
             return self.next_timer();
         };
-        self.steps.set(self.steps.get() + 1);
         self.pass(draw % POLL_NS);
-        self.current.set(process);
+        self.poll(task);
+        self.fire();
+    }
+
+    /// Polls a task once, as its process. The caller may be another task.
+    fn poll(&self, (id, process, mut future, waker): Taken) {
+        self.steps.set(self.steps.get() + 1);
+        let caller = self.current.replace(process);
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_pending() {
             let dead = self.tasks.borrow_mut().put_back(id, future);
@@ -169,8 +176,7 @@ impl World {
             self.tasks.borrow_mut().forget(id);
             drop(future);
         }
-        self.current.set(Process::default());
-        self.fire();
+        self.current.set(caller);
     }
 
     fn pass(&self, ns: u64) {
@@ -213,15 +219,16 @@ impl World {
     }
 }
 
-/// Starts a task of the running process.
+/// Starts a task of the running process. As with both real executors, a node's task runs until it first waits
+/// before this returns. The simulation's own tasks are queued.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
-    if let Some(world) = active() {
-        let refused = {
-            let mut tasks = world.tasks.borrow_mut();
-            tasks.add(world.current.get(), Box::pin(future))
-        };
-        drop(refused);
+    let Some(world) = active() else { return };
+    let process = world.current.get();
+    if process == Process::default() || !world.tasks.borrow().is_running(process) {
+        return spawn_in(process, future);
     }
+    let task = world.tasks.borrow_mut().start(process, Box::pin(future));
+    world.poll(task);
 }
 
 /// Starts a process on `machine` with `future` as its first task.

@@ -5,7 +5,7 @@
 //! sends it again. Over a way that is cut nothing comes until it is healed.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -50,6 +50,8 @@ pub(super) struct Net {
     listeners: RefCell<BTreeMap<SocketAddr, Rc<Port>>>,
     ways: RefCell<BTreeMap<(u64, u64), Way>>,
     pipes: RefCell<Vec<std::rc::Weak<Pipe>>>,
+    /// Machines that are out of descriptors.
+    exhausted: RefCell<BTreeSet<u64>>,
 }
 
 impl Net {
@@ -161,6 +163,22 @@ pub fn set_way(from: u64, to: u64, way: Way) {
     }
 }
 
+/// While set, `connect` and `accept` on `machine` fail with `EMFILE`, without waiting.
+pub fn set_out_of_descriptors(machine: u64, is_out: bool) {
+    let mut exhausted = world().net.exhausted.borrow_mut();
+    match is_out {
+        true => exhausted.insert(machine),
+        false => exhausted.remove(&machine),
+    };
+}
+
+fn check_descriptors() -> io::Result<()> {
+    match world().net.exhausted.borrow().contains(&current().machine) {
+        true => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+        false => Ok(()),
+    }
+}
+
 /// Breaks every connection between two machines.
 pub fn break_between(one: u64, other: u64) {
     let between = |pipe: &Pipe| {
@@ -251,6 +269,7 @@ impl Stream {
     /// # Errors
     /// Where nobody listens. No answer at all where the way is cut or the machine gone.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
+        check_descriptors()?;
         let (me, machine) = (current(), machine_of(address));
         travel(me.machine, machine).await;
         let port = world().net.listeners.borrow().get(&address).cloned();
@@ -474,6 +493,7 @@ impl Listener {
             if self.1.closed.get() {
                 return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
             }
+            check_descriptors()?;
             match self.1.waiting.borrow_mut().pop_front() {
                 Some(stream) => Poll::Ready(Ok(stream)),
                 None => {

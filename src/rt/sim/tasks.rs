@@ -61,6 +61,19 @@ impl Tasks {
         None
     }
 
+    /// Whether `process` is neither dead nor suspended.
+    pub fn is_running(&self, process: Process) -> bool {
+        !self.dead.contains(&process) && !self.suspended.contains_key(&process)
+    }
+
+    /// Adds a task that the caller polls at once.
+    pub fn start(&mut self, process: Process, task: Task) -> Taken {
+        let id = self.next;
+        self.next += 1;
+        self.all.insert(id, (process, None));
+        (id, process, task, Waker::from(Arc::new(Alarm(id))))
+    }
+
     /// Takes a ready task: mostly the one that has waited longest, else any.
     pub fn take_ready(&mut self, draw: u64) -> Option<Taken> {
         loop {
