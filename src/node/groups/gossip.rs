@@ -219,6 +219,7 @@ impl Groups {
         }
         let map = self.cluster.map.borrow();
         let is_complete = !map.has_gap() && map.ids().all(|id| map.has_led(id));
+        drop(map);
         let now_ms = clock::steady_ms();
         // A node that lacks a group asks sooner.
         let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };

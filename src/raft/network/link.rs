@@ -157,18 +157,22 @@ impl Link {
     }
 
     fn make_connection(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
-        let mut state = self.state.borrow_mut();
-        match &*state {
+        let is_due = match &*self.state.borrow() {
             State::Connecting | State::Up(..) => return Ok(()),
-            State::Down(until, why) if now < *until => {
-                return Err(CallError::NotSent(why.to_string()));
-            }
-            State::Closed => return Err(CallError::NotSent("this node is stopping".into())),
-            State::Idle | State::Down(..) => {}
+            State::Idle => true,
+            State::Down(until, _) => now >= *until,
+            State::Closed => false,
+        };
+        if is_due {
+            self.state.replace(State::Connecting);
+            // Without a free descriptor, the attempt has failed when this returns.
+            crate::rt::spawn(self.clone().run());
         }
-        *state = State::Connecting;
-        crate::rt::spawn(self.clone().run());
-        Ok(())
+        match &*self.state.borrow() {
+            State::Down(_, why) => Err(CallError::NotSent(why.to_string())),
+            State::Closed => Err(CallError::NotSent("this node is stopping".into())),
+            State::Idle | State::Connecting | State::Up(..) => Ok(()),
+        }
     }
 
     fn name(&self) -> String {

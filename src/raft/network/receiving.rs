@@ -205,6 +205,7 @@ impl Receiver {
         };
         let installing = installing.boxed_local().shared();
         receiving.installing = Some(installing.clone());
+        drop(current);
         // It goes on whether or not the sender stays.
         rt::spawn(installing.clone().map(drop));
         installing.boxed_local()

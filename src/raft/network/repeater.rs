@@ -95,6 +95,7 @@ impl Repeater {
             held: Arc::downgrade(&held),
         };
         lines.insert(target.clone(), attempt);
+        drop(lines);
         let link = Link::new(shared.own.clone(), target.clone());
         let shared = shared.clone();
         rt::spawn(async move {

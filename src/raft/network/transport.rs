@@ -343,14 +343,13 @@ impl Shared {
 
     /// The way to `target`, made where there is none.
     pub(super) fn link(self: &Rc<Self>, target: Target) -> Rc<Link> {
-        let mut links = self.links.borrow_mut();
-        if let Some(link) = links.get(&target) {
+        if let Some(link) = self.links.borrow().get(&target) {
             return link.clone();
         }
         // Who is asked something is to reach this node, too.
         self.open();
         let link = Link::new(self.own.clone(), target.clone());
-        links.insert(target, link.clone());
+        self.links.borrow_mut().insert(target, link.clone());
         link
     }
 
@@ -391,9 +390,8 @@ impl Shared {
     fn open(self: &Rc<Self>) {
         self.open_second();
         let address = self.address;
-        let mut listeners = self.listeners.borrow_mut();
         let is_there = |listener: &Listener| listener.address().is_ok_and(|at| at == address);
-        if self.is_stopping() || listeners.iter().any(is_there) {
+        if self.is_stopping() || self.listeners.borrow().iter().any(is_there) {
             return;
         }
         // All addresses include loopback, where it listens already.
@@ -403,7 +401,7 @@ impl Shared {
         };
         match listener {
             Ok(listener) => {
-                listeners.push(listener.clone());
+                self.listeners.borrow_mut().push(listener.clone());
                 crate::rt::spawn(super::serving::accept(self.clone(), listener));
             }
             Err(error) => tracing::error!("cannot listen for peers at {address}: {error}"),
