@@ -2,7 +2,8 @@
 """Writes tests/releases/COMMIT with that release's own binaries.
 
 An archive holds one data directory per node (0, 1, ..) and expected.json: each node's address and
-settings, and queries with the replies that the release gave.
+settings, and queries with the replies that the release gave. In a partitioned cluster a node also
+has queries of its own, about its group.
 """
 
 import argparse
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import workload
-from server import Client, Server, wait_for
+from server import HOST, Client, Server, wait_for
 from surface import write_examples, write_surface
 
 Query = tuple[list[str], Any]
@@ -37,6 +38,8 @@ CATALOG = [
     "CONFIG GET hash-max-listpack-entries",
     "CONFIG GET eventual-databases",
     "CONFIG GET maxmemory-policy",
+]
+FIRST_WRITES = [
     "XINFO STREAM a_x FULL",
     "HPEXPIRETIME a_ttl FIELDS 3 a d e",
 ]
@@ -45,6 +48,28 @@ CATALOG = [
 def query(client: Client, line: str, key: str = "") -> Query:
     args = [key if word == "%" else word for word in line.split()]
     return args, client.call(*args)
+
+
+def keys_of(client: Client, db: int) -> list[Query]:
+    """Selects a database and reads its keys: in a partitioned cluster, those of the node's group."""
+    queries = [query(client, f"SELECT {db}")]
+    for key in sorted(client.call("KEYS", "*")):
+        reads = [READS[client.call("TYPE", key)], "PEXPIRETIME %"]
+        queries += [query(client, line, key) for line in reads]
+    return queries
+
+
+def raft_index(client: Client, name: str) -> int:
+    return int(client.call("INFO", "raft").partition(f"raft_{name}_index:")[2].split()[0])
+
+
+def await_groups(servers: list[Server], count: int) -> None:
+    def is_settled(server: Server) -> bool:
+        client = Client(server.port)
+        lines = (client.call("CLUSTER", "INFO") + client.call("INFO", "cluster")).split()
+        return {"cluster_state:ok", f"cluster_groups:{count}", "cluster_unowned_keys:0"} <= {*lines}
+
+    wait_for("settled groups", lambda: all(map(is_settled, servers)))
 
 
 @dataclass
@@ -58,31 +83,39 @@ class Release:
     def has_catalog(self) -> bool:
         return self.commit != "1d47c92"
 
+    @property
+    def has_version_2(self) -> bool:
+        return self.commit not in ("1d47c92", "1286908")
+
     def write(self, client: Client, prefix: str) -> None:
         workload.random_writes(client, prefix)
         workload.encodings(client, prefix)
         workload.changed_results(client, prefix)
         if self.has_catalog:
             workload.version_1_features(client, prefix)
+        if self.has_version_2:
+            workload.version_2_features(client, prefix)
 
     def contents(self, client: Client) -> list[Query]:
         time.sleep(2)  # Active expiry removes the short-lived keys and fields.
-        queries = [query(client, line) for line in CATALOG if self.has_catalog]
+        queries = [query(client, line) for line in CATALOG + FIRST_WRITES if self.has_catalog]
         for db in reversed(range(15)):
-            queries.append(query(client, f"SELECT {db}"))
-            for key in sorted(client.call("KEYS", "*")):
-                reads = [READS[client.call("TYPE", key)], "PEXPIRETIME %"]
-                queries += [query(client, line, key) for line in reads]
-            queries.append(query(client, "DBSIZE"))
+            queries += [*keys_of(client, db), query(client, "DBSIZE")]
         return [*queries, query(client, "DEBUG DIGEST")]
 
-    def pack(self, name: str, servers: list[Server], queries: list[Query]) -> None:
+    def pack(
+        self, name: str, servers: list[Server], queries: list[Query], *of_nodes: list[Query]
+    ) -> None:
         folder = self.scratch / name
         folder.mkdir(exist_ok=True)
         for number, server in enumerate(servers):
             server.kill()
             server.directory.rename(folder / str(number))
-        nodes = [{"address": server.address, "settings": server.settings} for server in servers]
+        nodes: list[dict[str, Any]] = [
+            {"address": server.address, "settings": server.settings} for server in servers
+        ]
+        for node, of_node in zip(nodes, of_nodes, strict=False):
+            node["queries"] = of_node
         expected = {"nodes": nodes, "queries": queries}
         (folder / "expected.json").write_text(json.dumps(expected))
         tar = ["tar", "--sparse", "--sort=name", "--numeric-owner", "--mtime=@0", "-I", "gzip -9"]
@@ -113,11 +146,12 @@ class Release:
                 server.stop()
             self.pack(f"{backend}-{'checkpoint' if checkpoints else 'log'}", [server], queries)
 
-    def start_cluster(self, stack: ExitStack, settings: list[str]) -> list[Server]:
+    def start_cluster(self, stack: ExitStack, settings: list[str], *args: str) -> list[Server]:
         servers = [stack.enter_context(self.server(one)) for one in settings]
         peers = ",".join(server.address for server in servers)
+        line = f"--cluster-peers {peers} --expect {len(servers)} --cluster-election-ms 1500"
         for server in servers:
-            server.start("--cluster-peers", peers, "--expect", "3", "--cluster-election-ms", "1500")
+            server.start(*line.split(), *args)
         return servers
 
     def cluster(self) -> None:
@@ -139,7 +173,10 @@ class Release:
                 server.start("--cluster-election-ms", "1500")
             client = servers[1].connect()
             self.write(client, "a_")
+            applied = raft_index(client, "applied")
             client.run("SAVE")
+            # A new leader keeps its log for a while, in case node 0 is still there.
+            wait_for("a purged log", lambda: raft_index(client, "purged") >= applied)
             workload.changed_results(client, "b_")
             self.pack("cluster", servers, self.contents(client))
 
@@ -150,6 +187,45 @@ class Release:
             self.write(client, "a_")
             client.run("SAVE; SET after 1")
             self.pack("witness", servers, self.contents(client))
+
+    def split(self) -> None:
+        """Nodes 0 and 1 are group 0, nodes 2 and 3 the group that split from it. The first of each
+        has a checkpoint from after the split; the second replays the split from its log."""
+        with ExitStack() as stack:
+            servers = self.start_cluster(stack, ["", "--log-backend fjall"])
+            client = servers[0].connect()
+            workload.single_slot_writes(client, "a_")
+            for settings in ("--log-backend fjall", ""):
+                servers.append(stack.enter_context(self.server(settings)))
+                join = f"--join {servers[0].address} --join-as learner --cluster-election-ms 1500"
+                servers[-1].start(*join.split())
+            learners = [f"{HOST}:{server.port}" for server in servers[2:]]
+            wait_for("the split", lambda: client.call("RAFT", "SPLIT", *learners, "SLOT", "8192"))
+            await_groups(servers, 2)
+            workload.single_slot_writes(servers[3].connect(), "b_")
+            for server in servers[::2]:
+                server.connect().run("SAVE")
+            workload.single_slot_writes(client, "c_")
+            self.pack_groups("split", servers)
+
+    def groups(self) -> None:
+        """A cluster that started as three groups of one node. Only node 1 has a checkpoint."""
+        with ExitStack() as stack:
+            servers = self.start_cluster(stack, ["", "", "--log-backend fjall"], "--groups", "3")
+            await_groups(servers, 3)
+            workload.single_slot_writes(servers[0].connect(), "a_")
+            servers[1].connect().run("SAVE")
+            workload.single_slot_writes(servers[2].connect(), "b_")
+            self.pack_groups("groups", servers)
+
+    def pack_groups(self, name: str, servers: list[Server]) -> None:
+        time.sleep(3)  # Every group mirrors the catalog.
+        clients = [server.connect() for server in servers]
+        queries = [query(clients[0], line) for line in CATALOG]
+        digests = [[query(one, "DBSIZE"), query(one, "DEBUG DIGEST")] for one in clients]
+        for client in {str(of): one for of, one in zip(digests, clients, strict=True)}.values():
+            queries += keys_of(client, 1) + keys_of(client, 0)
+        self.pack(name, servers, queries, *digests)
 
     def dumps_and_surface(self) -> None:
         with self.server() as server:
@@ -184,6 +260,9 @@ def main() -> None:
                 parser.error("this release needs --application")
             release.application(args.application)
             release.witness()
+        if release.has_version_2:
+            release.split()
+            release.groups()
         release.dumps_and_surface()
         release.cluster()
         for backend in ("segment", "fjall"):

@@ -50,7 +50,8 @@ def write_examples(commit: str, out: Path) -> None:
         signature = "async fn run() -> Result<(), Box<dyn std::error::Error>>"
         examples[f"readme_{at}"] = f"{signature} {{\n{code}Ok(())\n}}\n"
     exports = re.findall(r"pub use \w+::([^;]*);", git("show", f"{commit}:src/lib.rs"))
-    examples["exports"] = "".join(f"use quorate::{names};\n" for names in exports)
+    names = re.findall(r"(\w+)\s*[,}]", ",".join(exports) + ",")
+    examples["exports"] = "".join(f"use quorate::{name};\n" for name in names)
     examples["mod"] = "".join(f"mod {name};\n" for name in sorted(examples))
     out.mkdir(exist_ok=True)
     for name, code in examples.items():

@@ -125,6 +125,46 @@ def version_1_features(client: Client, p: str) -> None:
     client.run("RESET")
 
 
+def version_2_features(client: Client, p: str) -> None:
+    """What release d9f6588 added, but for partitioning."""
+    client.run(f"""MSETEX 2 {p}m1 a {p}m2 b NX EX {CENTURIES_S}; SET {p}m1 c IFNE b KEEPTTL;
+        SET {p}m3 hello; SET {p}m3 d IFDEQ 9555e8555c62dcfd; DELEX {p}m2 IFEQ b;
+        INCREX {p}bounded BYINT 8 EX {CENTURIES_S}; INCREX {p}bounded BYINT 8 UBOUND 10;
+        BITOP DIFF {p}diff {p}m1 {p}m3; BITOP ONE {p}one {p}m1 {p}m3; HSETEX {p}nx NX FIELDS 1 f v;
+        ZUNIONSTORE {p}counted 2 {p}geo {p}near AGGREGATE COUNT;
+        GEOSEARCHSTORE {p}inside {p}geo BYPOLYGON 3 0 45 5 45 2 52;
+        CONFIG SET stream-idmp-maxsize 50; XADD {p}y 1-1 f v; XCFGSET {p}y IDMP-DURATION 86400;
+        XADD {p}y IDMP producer one * f 1; XADD {p}y IDMP producer one * f 2;
+        XADD {p}y IDMPAUTO other * f 3; XIDMPRECORD {p}y producer zero 1-1; XGROUP CREATE {p}y g 0;
+        XREADGROUP GROUP g one STREAMS {p}y >; XNACK {p}y g FAIL IDS 1 1-1""")
+    publish = "redis.call('PUBLISH', 'news', 'm') server.call('SET', KEYS[1], 1)"
+    client.call("EVAL", publish, "1", f"{p}published")
+    # Each counts until a limit ends it, so the keys record where the limits took effect.
+    count = "local t = {} for i = 1, 1e6 do redis.call('INCR', KEYS[1]) %s end"
+    for limit, value, step in [
+        ("script-max-memory", "2mb", "t[i] = string.rep('x', 1e5 + i)"),
+        ("script-max-work", "5000000", "for j = 1, 1e4 do t[1] = j end"),
+    ]:
+        before = client.call("CONFIG", "GET", limit)[1]
+        client.call("CONFIG", "SET", limit, value)
+        client.send("EVAL", count % step, "1", p + limit)
+        assert "error" in client.read()
+        client.call("CONFIG", "SET", limit, before)
+
+
+def single_slot_writes(client: Client, p: str) -> None:
+    """Each type, a transaction and a script in slots all over the range, and the shared catalog."""
+    for number in range(12):
+        k = f"{p}{{{number}}}"
+        client.run(f"""SET {k}s v PXAT {YEAR_2500_MS}; RPUSH {k}l a b; ZADD {k}z 1 a; XADD {k}x 1-1 f v;
+            MULTI; HSET {k}h f v; SADD {k}e 1 2 3; SPOP {k}e; EXEC; COPY {k}s {k}s DB 1""")
+        client.call("EVAL", "redis.call('SET', KEYS[1], math.random(1e6))", "1", f"{k}r")
+    body = "function(keys) return redis.call('INCR', keys[1]) end"
+    client.call("FUNCTION", "LOAD", f"#!lua name={p}lib\nredis.register_function('{p}f', {body})")
+    client.call("SCRIPT", "LOAD", "return 1")
+    client.run(f"ACL SETUSER {p}user on >secret ~{p}* +get; CONFIG SET hash-max-listpack-entries 300")
+
+
 def replication_and_eviction(client: Client, source: Client, source_port: int) -> None:
     """The internal commands of REPLICAOF and maxmemory. Needs an empty server."""
     source.run("SET synced 1")

@@ -2,14 +2,14 @@
 
 use super::RELEASES;
 use super::fixture::{Fixture, write_probe};
-use crate::kit::{Cluster, Connection, Value, bulk, integer, skip};
+use crate::kit::{Cluster, Connection, Value, bulk, integer, ok, skip};
 
 /// The nodes of the `cluster` fixture. The first also has an uncommitted tail.
 const LAGGING: usize = 0;
 const CHECKPOINTED: usize = 1;
 const LOG_ONLY: usize = 2;
 
-/// The fixture's three nodes and an empty one.
+/// The fixture's nodes. If it has three, the fourth is empty.
 struct Upgraded {
     cluster: Cluster,
     fixture: Fixture,
@@ -24,16 +24,19 @@ impl Upgraded {
             return None;
         }
         let fixture = Fixture::unpack(release, name);
-        (0..3).for_each(|node| cluster.move_directory(node, &fixture.directory(node)));
+        for node in 0..fixture.expected.nodes.len() {
+            cluster.move_directory(node, &fixture.directory(node));
+        }
         Some(Upgraded { cluster, fixture })
     }
 
     fn start(&mut self, nodes: &[usize]) {
+        let count = self.fixture.expected.nodes.len();
         for &node in nodes {
-            let address = &self.fixture.expected.nodes[node % 3].address;
+            let address = &self.fixture.expected.nodes[node % count].address;
             let parts: Vec<&str> = address.split([':', '@']).collect();
-            let mut args = self.fixture.settings(node % 3);
-            if node == 3 {
+            let mut args = self.fixture.settings(node % count);
+            if node == count {
                 args.extend(["--join", address]);
             } else {
                 args.extend(["--bind", parts[0], "127.0.0.1", "--peer-port", parts[2]]);
@@ -122,4 +125,41 @@ fn a_cluster_with_zones_and_a_witness_opens() {
         nodes.cluster.stop(nodes.cluster.leader() ^ 1);
         nodes.verify(&[nodes.cluster.leader()]);
     }
+}
+
+/// Every node serves the keys of all groups, before and after a checkpoint of this build.
+fn groups_open(name: &str) {
+    for release in &RELEASES[2..] {
+        let Some(mut nodes) = Upgraded::unpack(release, name) else {
+            return;
+        };
+        let all: Vec<usize> = (0..nodes.fixture.expected.nodes.len()).collect();
+        for _ in 0..2 {
+            nodes.start(&all);
+            nodes.cluster.await_some("all groups", |cluster| {
+                let is_ok = |info: Value| info.text().contains("cluster_state:ok");
+                let knows = |&node: &usize| cluster.ask(node, "CLUSTER INFO").is_some_and(is_ok);
+                all.iter().all(knows).then_some(())
+            });
+            nodes.verify(&all);
+            for &node in &all {
+                let mut client = nodes.connect(node);
+                nodes.fixture.verify_group(node, &mut client);
+                write_probe(&mut client);
+                assert_eq!(client.ask("GETDEL probe"), bulk("new"));
+                assert_eq!(client.ask("SAVE"), ok());
+            }
+            all.iter().for_each(|&node| nodes.cluster.kill(node));
+        }
+    }
+}
+
+#[test]
+fn a_split_cluster_opens() {
+    groups_open("split");
+}
+
+#[test]
+fn a_cluster_that_started_partitioned_opens() {
+    groups_open("groups");
 }

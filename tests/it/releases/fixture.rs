@@ -16,18 +16,23 @@ pub fn path(release: &str, name: &str) -> PathBuf {
     root.join("tests/releases").join(release).join(name)
 }
 
+/// A request with the release's reply, in Latin-1.
+type Query = (Vec<String>, Json);
+
 #[derive(Deserialize)]
 pub struct Member {
     /// `host:port@peerport`.
     pub address: String,
     settings: Vec<String>,
+    /// In a partitioned cluster, the queries whose replies depend on the node's group.
+    #[serde(default)]
+    queries: Vec<Query>,
 }
 
 #[derive(Deserialize)]
 pub struct Expected {
     pub nodes: Vec<Member>,
-    /// Requests with the release's replies, in Latin-1.
-    pub queries: Vec<(Vec<String>, Json)>,
+    pub queries: Vec<Query>,
 }
 
 /// An unpacked archive.
@@ -94,7 +99,18 @@ impl Fixture {
 
     /// Checks that every query gets the reply that the release gave.
     pub fn verify(&self, client: &mut Connection) {
-        for batch in self.expected.queries.chunks(64) {
+        self.verify_queries(&self.expected.queries, client);
+    }
+
+    /// Checks that a node of a partitioned cluster holds the keys of its group, and no others.
+    pub fn verify_group(&self, node: usize, client: &mut Connection) {
+        let queries = &self.expected.nodes[node].queries;
+        assert!(!queries.is_empty());
+        self.verify_queries(queries, client);
+    }
+
+    fn verify_queries(&self, queries: &[Query], client: &mut Connection) {
+        for batch in queries.chunks(64) {
             let mut requests = Vec::new();
             for (args, _) in batch {
                 let bytes = |arg: &String| arg.chars().map(|one| one as u8).collect();

@@ -12,4 +12,4 @@ mod surface;
 pub use binary::binary;
 
 /// The released commits, oldest first.
-pub const RELEASES: [&str; 2] = ["1d47c92", "1286908"];
+pub const RELEASES: [&str; 3] = ["1d47c92", "1286908", "d9f6588"];

@@ -1,4 +1,4 @@
-//! A rolling upgrade from release 1286908 under load, with rollbacks, and a split after it.
+//! A rolling upgrade from each release that has one, under load, with rollbacks, and a split after it.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate::catalog::version::NEWEST;
 use tempfile::TempDir;
 
 use super::binary;
@@ -149,8 +150,18 @@ impl MixedCluster {
 
 #[test]
 #[ignore = "long: builds release 1286908"]
-fn a_rolling_upgrade_with_rollbacks_and_a_split_keep_every_write() {
-    let (old, new) = (&*binary("1286908"), program());
+fn an_upgrade_from_1286908_with_rollbacks_and_a_split_keeps_every_write() {
+    upgrade_from("1286908");
+}
+
+#[test]
+#[ignore = "long: builds release d9f6588"]
+fn an_upgrade_from_d9f6588_with_rollbacks_and_a_split_keeps_every_write() {
+    upgrade_from("d9f6588");
+}
+
+fn upgrade_from(release: &str) {
+    let (old, new) = (&*binary(release), program());
     let mut cluster = MixedCluster {
         nodes: [None, None, None],
         ports: [(); 3].map(|()| free_port()),
@@ -174,6 +185,9 @@ fn a_rolling_upgrade_with_rollbacks_and_a_split_keep_every_write() {
     for (node, binary) in [(1, new), (1, old), (0, old), (0, new), (1, new), (2, new)] {
         cluster.replace(node, binary);
     }
+    eventually("the newest cluster version", || {
+        (0..3).all(|node| cluster.number(node, "raft_cluster_version") == u64::from(NEWEST))
+    });
     let _learners = cluster.split();
     assert_eq!(cluster.ask(0, "GET restored"), Some(bulk("v")));
     cluster.progress = Arc::default();

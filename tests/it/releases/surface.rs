@@ -18,6 +18,11 @@ mod examples_1d47c92;
 #[path = "../../releases/1286908/examples/mod.rs"]
 mod examples_1286908;
 
+#[rustfmt::skip]
+#[allow(warnings, clippy::all)]
+#[path = "../../releases/d9f6588/examples/mod.rs"]
+mod examples_d9f6588;
+
 /// Checks each item of this kind in every release's `surface.txt`.
 fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
     let read = |release| std::fs::read_to_string(path(release, "surface.txt")).unwrap();

@@ -1,0 +1,342 @@
+//! A bank of three processes that never loses a cent.
+//!
+//! Each process is a member of the cluster, and moves money between accounts by a command of its own, `TRANSFER`,
+//! which also counts in a journal: state of the application's own. Meanwhile one after the other is killed, with a
+//! transfer on its way, and comes back. In the end `porcupine` looks whether all that they were told could have come
+//! from one ledger that does one thing at a time.
+//!
+//! `cargo run --example ledger`
+
+use std::error::Error;
+use std::io::{BufRead, BufReader, Write, stdin};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
+use quorate::{Node, Reply, State};
+use serde::{Deserialize, Serialize};
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+const ACCOUNTS: usize = 5;
+const OPENING: i64 = 100;
+
+fn main() -> Outcome<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match &args[..] {
+        [number, folder, addresses @ ..] => member(number.parse()?, Path::new(folder), addresses),
+        _ => bank(),
+    }
+}
+
+/// How much was moved, and how often.
+#[derive(Default, Clone, Serialize, Deserialize)]
+struct Journal {
+    transfers: i64,
+    moved: i64,
+}
+
+impl State for Journal {
+    const NAME: &'static str = "journal";
+}
+
+/// What the application adds to the engine: the same in each process, before its node starts.
+fn register() -> Result<(), quorate::Error> {
+    Journal::register()?;
+    quorate::Command::write("transfer", |replica, args| {
+        let [_, from, to, journal, amount] = args else {
+            unreachable!("it has four arguments");
+        };
+        let left = replica.execute([&b"DECRBY"[..], from, amount])?;
+        if left.as_int() < Some(0) {
+            replica.execute([&b"INCRBY"[..], from, amount])?;
+            return Err(quorate::Error::Command("POOR there is not enough".into()));
+        }
+        replica.execute([&b"INCRBY"[..], to, amount])?;
+        let amount: i64 = String::from_utf8_lossy(amount).parse().unwrap_or(0);
+        replica.change(journal, |journal: &mut Journal| {
+            journal.transfers += 1;
+            journal.moved += amount;
+            Reply::Int(journal.transfers)
+        })
+    })
+    .args(4)
+    .keys(1, 3)
+    .summary("Moves money from one account to another.")
+    .register()?;
+
+    quorate::Command::read("balances", |replica, args| {
+        let transfers = replica.look(args[1], |journal: Option<&Journal>| {
+            journal.map_or(0, |journal| journal.transfers)
+        })?;
+        let balances = replica.execute([&[&b"MGET"[..]], &args[2..]].concat())?;
+        let balances = balances.items().iter().filter_map(Reply::as_int);
+        let numbers = std::iter::once(transfers).chain(balances);
+        Ok(Reply::Array(numbers.map(Reply::Int).collect()))
+    })
+    .at_least(2)
+    .keys(1, usize::MAX)
+    .summary("How many transfers there were, and what accounts have, at one moment.")
+    .register()
+}
+
+fn accounts() -> Vec<String> {
+    (0..ACCOUNTS).map(|n| format!("account:{n}")).collect()
+}
+
+/// One process: carries out each line that it reads, and says what came of it.
+fn member(number: usize, folder: &Path, addresses: &[String]) -> Outcome<()> {
+    register()?;
+    let node = Node::builder()
+        .dir(folder.join(number.to_string()))
+        .address(&addresses[number])
+        .peers(addresses)
+        .secret("of the bank")
+        .start()?;
+    node.ready().wait()?;
+    // Whoever is first opens the accounts, all of them at once.
+    let opening = OPENING.to_string();
+    let open = accounts()
+        .into_iter()
+        .flat_map(|name| [name, opening.clone()]);
+    let open: Vec<String> = std::iter::once("MSETNX".into()).chain(open).collect();
+    while let Err(error) = node.execute(&open).wait() {
+        eprintln!("{number}: {error}");
+    }
+    println!("ready");
+    for line in stdin().lock().lines() {
+        let numbers = |reply: &Reply| match reply.items() {
+            [] => reply.as_int().unwrap_or(0).to_string(),
+            items => {
+                let numbers = items.iter().filter_map(Reply::as_int);
+                numbers
+                    .map(|one| one.to_string())
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            }
+        };
+        match node.execute(line?.split(' ')).wait() {
+            Ok(reply) => println!("done {}", numbers(&reply)),
+            Err(quorate::Error::Command(_)) => println!("refused"),
+            Err(error) if error.is_safe_to_retry() => println!("nothing"),
+            Err(_) => println!("unknown"),
+        }
+    }
+    Ok(node.stop().wait()?)
+}
+
+/// A process as the bank sees it.
+struct Member {
+    process: Child,
+    says: BufReader<std::process::ChildStdout>,
+}
+
+impl Member {
+    fn start(number: usize, folder: &Path, addresses: &[String]) -> Outcome<Member> {
+        let mut process = Command::new(std::env::current_exe()?)
+            .arg(number.to_string())
+            .arg(folder)
+            .args(addresses)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let says = BufReader::new(process.stdout.take().ok_or("no output")?);
+        let mut member = Member { process, says };
+        match &member.hear()?[..] {
+            "ready" => Ok(member),
+            other => Err(format!("process {number} says '{other}'").into()),
+        }
+    }
+
+    fn ask(&mut self, line: &str) -> Outcome<()> {
+        let asks = self.process.stdin.as_mut().ok_or("no input")?;
+        Ok(asks.write_all(format!("{line}\n").as_bytes())?)
+    }
+
+    fn hear(&mut self) -> Outcome<String> {
+        let mut line = String::new();
+        self.says.read_line(&mut line)?;
+        Ok(line.trim().into())
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // It has ended where there is nothing to kill.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// What was asked for, and what came of it.
+#[derive(Debug, Clone)]
+enum Act {
+    /// From, to, amount; its number in the journal, or why there is none.
+    Transfer(usize, usize, i64, Told),
+    /// The last number, and all balances.
+    Look(Vec<i64>),
+}
+
+#[derive(Debug, Clone)]
+enum Told {
+    Number(i64),
+    Poor,
+    Unknown,
+}
+
+/// The ledger as it should be.
+#[derive(Debug, Clone)]
+struct Ledger;
+
+impl Model for Ledger {
+    /// As [`Act::Look`] tells it.
+    type State = Vec<i64>;
+    type Op = Act;
+    type Metadata = ();
+
+    fn init() -> Vec<i64> {
+        std::iter::once(0).chain([OPENING; ACCOUNTS]).collect()
+    }
+
+    fn step(state: &Vec<i64>, act: &Act) -> (bool, Vec<i64>) {
+        let (from, to, amount, told) = match act {
+            Act::Look(seen) => return (seen == state, state.clone()),
+            Act::Transfer(from, to, amount, told) => (from + 1, to + 1, *amount, told),
+        };
+        let mut next = state.clone();
+        let is_rich = state[from] >= amount;
+        if is_rich {
+            next[0] += 1;
+            next[from] -= amount;
+            next[to] += amount;
+        }
+        let fits = match told {
+            Told::Number(number) => is_rich && *number == next[0],
+            Told::Poor => !is_rich,
+            Told::Unknown => true,
+        };
+        (fits, next)
+    }
+}
+
+/// How often each process is killed, and what it does before.
+const KILLS: usize = 2;
+const ACTS: usize = 40;
+
+/// Works with one process, and kills it now and then. Answers what happened when, and the process: the others need it
+/// for their quorum.
+fn work(
+    number: usize,
+    start: &dyn Fn() -> Outcome<Member>,
+    begun: Instant,
+    one_at_a_time: &Mutex<()>,
+) -> Outcome<(Vec<Operation<Ledger>>, Member)> {
+    let (mut member, mut done) = (start()?, Vec::new());
+    let look = format!("BALANCES journal {}", accounts().join(" "));
+    let mut random = number as u64 + 1;
+    let mut draw = |bound: usize| {
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (random >> 33) as usize % bound
+    };
+    for act in 1..=(KILLS + 1) * ACTS {
+        let (from, to, amount) = (draw(ACCOUNTS), draw(ACCOUNTS), draw(60) as i64);
+        let is_look = draw(4) == 0 || act == (KILLS + 1) * ACTS;
+        let transfer = format!("TRANSFER account:{from} account:{to} journal {amount}");
+        let call_time = begun.elapsed().as_nanos() as i64;
+        member.ask(if is_look { &look } else { &transfer })?;
+        let told = match act % ACTS {
+            0 if act < KILLS * ACTS + 1 => {
+                let _alone = one_at_a_time
+                    .lock()
+                    .map_err(|_| "another thread panicked")?;
+                drop(member);
+                member = start()?;
+                "unknown".into()
+            }
+            _ => member.hear()?,
+        };
+        let mut return_time = begun.elapsed().as_nanos() as i64;
+        let numbers = told
+            .split(' ')
+            .skip(1)
+            .map(str::parse)
+            .collect::<Result<Vec<i64>, _>>()?;
+        let op = match told.split(' ').next() {
+            Some("done") if is_look => Act::Look(numbers),
+            Some("done") => Act::Transfer(from, to, amount, Told::Number(numbers[0])),
+            Some("refused") => Act::Transfer(from, to, amount, Told::Poor),
+            Some("unknown") if !is_look => {
+                // It may still happen.
+                return_time = i64::MAX;
+                Act::Transfer(from, to, amount, Told::Unknown)
+            }
+            Some("nothing" | "unknown") => continue,
+            _ => return Err(format!("process {number} says '{told}'").into()),
+        };
+        done.push(Operation {
+            client_id: Some(number as u32),
+            call_time,
+            return_time,
+            op,
+            metadata: None,
+        });
+    }
+    Ok((done, member))
+}
+
+fn bank() -> Outcome<()> {
+    let folder = std::env::temp_dir().join(format!("ledger-{}", std::process::id()));
+    let held: Vec<TcpListener> = (0..6)
+        .map(|_| TcpListener::bind("127.0.0.1:0"))
+        .collect::<Result<_, _>>()?;
+    let ports: Vec<u16> = held
+        .iter()
+        .map(|one| one.local_addr().map(|at| at.port()))
+        .collect::<Result<_, _>>()?;
+    drop(held);
+    let addresses: Vec<String> = ports
+        .chunks(2)
+        .map(|each| format!("127.0.0.1:{}@{}", each[0], each[1]))
+        .collect();
+    let (begun, one_at_a_time) = (Instant::now(), Mutex::new(()));
+    let ended = std::thread::scope(|scope| {
+        let (folder, addresses, one_at_a_time) = (&folder, &addresses, &one_at_a_time);
+        let work = |number| {
+            let start = move || Member::start(number, folder, addresses);
+            scope.spawn(move || work(number, &start, begun, one_at_a_time))
+        };
+        let running = [0, 1, 2].map(work);
+        let done = running.map(|one| one.join().map_err(|_| "a thread panicked")?);
+        done.into_iter().collect::<Outcome<Vec<_>>>()
+    })?;
+    let (history, members): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
+    drop(members);
+    let mut history = history.concat();
+    std::fs::remove_dir_all(folder)?;
+    let check = |history: &[_]| check_operations_timeout(history, Duration::from_secs(60));
+    println!(
+        "{} things were done, as by one: {:?}",
+        history.len(),
+        check(&history)
+    );
+    assert_eq!(check(&history), CheckResult::Ok);
+
+    let looks = history.iter_mut().filter_map(|one| match &mut one.op {
+        Act::Look(seen) => Some(seen),
+        Act::Transfer(..) => None,
+    });
+    let mut looks: Vec<&mut Vec<i64>> = looks.collect();
+    for seen in &looks {
+        assert_eq!(seen[1..].iter().sum::<i64>(), OPENING * ACCOUNTS as i64);
+    }
+    println!("{} times nobody missed a cent", looks.len());
+    // Whoever does is noticed.
+    looks[0][1] -= 1;
+    assert_eq!(check(&history), CheckResult::Illegal);
+    Ok(())
+}

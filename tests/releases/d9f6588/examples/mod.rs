@@ -1,0 +1,17 @@
+mod embed_changes_0;
+mod embed_command_0;
+mod embed_map_entry_0;
+mod embed_map_mod_0;
+mod embed_session_0;
+mod embed_state_0;
+mod embed_watch_0;
+mod examples_ledger;
+mod examples_shared_map;
+mod exports;
+mod lib_0;
+mod lib_1;
+mod lib_2;
+mod lib_3;
+mod readme_0;
+mod readme_1;
+mod readme_2;
