@@ -9,8 +9,11 @@ pub const FIRST: u16 = 1;
 /// of a source's dropped writes, and partitioning.
 pub const SECOND: u16 = 2;
 
+/// Adds `min-durability`.
+pub const THIRD: u16 = 3;
+
 /// The newest that this build speaks. It speaks every earlier one as well.
-pub const NEWEST: u16 = SECOND;
+pub const NEWEST: u16 = THIRD;
 
 /// What to do where a version is too high.
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \

@@ -87,7 +87,7 @@ fn a_follower_takes_them_once_the_cluster_is_at_version_2() {
     cluster.stop(1);
     cluster.start(1, &[]);
     eventually("version 2", || {
-        (0..2).all(|node| cluster.field(node, "raft_cluster_version") == "2")
+        (0..2).all(|node| cluster.number(node, "raft_cluster_version") >= 2)
     });
     let mut follower = cluster.connect(cluster.follower());
     eventually("the write is acknowledged", || {

@@ -211,7 +211,7 @@ fn the_settings_wait_for_cluster_version_2() {
     cluster.stop(2);
     cluster.start(2, &[]);
     eventually("version 2", || {
-        cluster.field(0, "raft_cluster_version") == "2"
+        cluster.number(0, "raft_cluster_version") >= 2
     });
     assert_eq!(wire.ask("CONFIG SET script-max-memory 100mb"), ok());
     assert!(matches!(eval(&mut wire, publish), Value::Int(_)));

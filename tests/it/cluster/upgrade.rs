@@ -7,12 +7,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate::catalog::version::NEWEST;
+
 use super::client::Run;
 use super::ledger;
 use crate::kit::{Cluster, SMALL, Value, bulk, integer, ok};
 
 /// `catalog::version::PRETENDED`, with the version behind the newest.
-const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "3");
+const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "4");
+const _: () = assert!(NEWEST == 3, "raise NEXT");
 
 const CLIENTS: usize = 3;
 
@@ -23,10 +26,10 @@ fn replace(cluster: &mut Cluster, node: usize, next: bool) {
     cluster.wait_for_all(3);
 }
 
-fn expect_version(cluster: &Cluster, version: &str) {
+fn expect_version(cluster: &Cluster, version: u16) {
     for node in 0..3 {
         cluster.await_some(&format!("node {node} speaks {version}"), |cluster| {
-            (cluster.field(node, "raft_cluster_version") == version).then_some(())
+            (cluster.number(node, "raft_cluster_version") == u64::from(version)).then_some(())
         });
     }
 }
@@ -44,16 +47,17 @@ fn upgrade(cluster: &mut Cluster) {
     replace(cluster, 0, true);
     replace(cluster, 1, true);
     replace(cluster, 1, false);
-    expect_version(cluster, "2");
+    expect_version(cluster, NEWEST);
     let early = cluster.connect(0).ask(append);
     let early = refusal(&early);
-    assert!(early.contains("requires cluster version 3"), "{early}");
+    let required = format!("requires cluster version {}", NEWEST + 1);
+    assert!(early.contains(&required), "{early}");
     let unknown = cluster.connect(2).ask(append);
     assert!(refusal(&unknown).contains("unknown command"), "{unknown:?}");
     replace(cluster, 1, true);
-    expect_version(cluster, "2");
+    expect_version(cluster, NEWEST);
     replace(cluster, 2, true);
-    expect_version(cluster, "3");
+    expect_version(cluster, NEWEST + 1);
     for node in 0..3 {
         let reply = cluster.connect(node).ask(append);
         assert_eq!(reply, integer(1 + node as i64));

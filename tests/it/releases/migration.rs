@@ -2,6 +2,8 @@
 
 use std::os::unix::process::ExitStatusExt;
 
+use quorate::catalog::version::NEWEST;
+
 use super::fixture::Fixture;
 use crate::kit::{Node, eventually, field, ok, program};
 
@@ -94,13 +96,16 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     assert!(file.exists());
 }
 
-/// Release 1286908 would replay the legacy entries wrongly. It refuses a directory of version 2.
+/// Release 1286908 would replay the legacy entries wrongly. It refuses a directory of a later version.
 #[test]
-fn version_2_is_recorded_while_legacy_entries_remain() {
+fn the_version_is_recorded_while_legacy_entries_remain() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
     fixture.start(1).connect();
     let file = fixture.directory(0).join("version");
-    assert_eq!(std::fs::read_to_string(file).unwrap(), "2\n");
+    assert_eq!(
+        std::fs::read_to_string(file).unwrap(),
+        format!("{NEWEST}\n")
+    );
     fixture.verify(&mut fixture.start(1).connect());
 }
 
