@@ -12,6 +12,7 @@ use crate::error::Fatal;
 use crate::inprocess::{CallQueue, CallSlots};
 use crate::layout::Layout;
 use crate::node;
+use crate::rt;
 use crate::server::{Connections, HandoffQueue, Limits, Listening, Service};
 
 use super::fronts::{Fronts, Publisher};
@@ -74,12 +75,13 @@ impl Drop for Handle {
 /// Everything else ends the node, and [`Running::wait`] says so.
 pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
     let Parts {
-        config,
+        mut config,
         layout,
         cpus,
         listening,
         service,
     } = parts;
+    fit_clients(&mut config, layout)?;
     command::skip_scripts_of(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
@@ -143,6 +145,28 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         node_state,
     };
     Ok((handle, running))
+}
+
+/// Lowers `maxclients` to what the limit of open files allows.
+fn fit_clients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
+    let budget = rt::descriptor_budget();
+    let (limit, wanted) = (budget.limit, config.clients_max());
+    match config.clients_fitting(budget, layout.cores) {
+        Some(0) => Err(Fatal::Setup(format!(
+            "the limit of {limit} open files leaves none for clients: raise ulimit -n"
+        ))),
+        Some(fitting) if fitting < wanted => {
+            tracing::warn!(
+                "maxclients is lowered from {wanted} to {fitting} to fit the limit of {limit} open files: raise \
+                 ulimit -n for more"
+            );
+            let lowered = config.set(&[("maxclients", &fitting.to_string())]);
+            lowered
+                .map(drop)
+                .map_err(|error| Fatal::Setup(error.to_string()))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Running {

@@ -246,7 +246,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::TcpBacklog, "tcp-backlog", "511", int(0, i32::MAX as i64), Start, "Length of the kernel's accept queue."),
     directive(Name::TcpKeepalive, "tcp-keepalive", "300", int(0, i32::MAX as i64), Live, "TCP keepalive interval in seconds; 0 disables it."),
     directive(Name::Timeout, "timeout", "0", int(0, i32::MAX as i64), Live, "Idle client timeout in seconds; 0 disables it."),
-    directive(Name::Maxclients, "maxclients", "10000", int(1, u32::MAX as i64), Live, "Maximum number of connected clients."),
+    directive(Name::Maxclients, "maxclients", "10000", int(1, u32::MAX as i64), Live, "Maximum number of connected clients. Lowered at the start to fit the limit of open files."),
     directive(Name::ClientOutputBufferLimit, "client-output-buffer-limit", "normal 1gb 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60", Kind::OutputLimits, Live, "Output buffer size at which a slow client is disconnected; 0: no limit."),
     directive(Name::ClientQueryBufferLimit, "client-query-buffer-limit", "1gb", memory(1 << 20, i64::MAX), Live, "Query buffer size at which a client is disconnected."),
     directive(Name::MaxmemoryClients, "maxmemory-clients", "25%", Kind::MemoryShare, Live, "Total client buffer memory at which the largest client is evicted; 0: no limit."),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::limits::STREAM_BLOCK_BYTES;
+use crate::limits::{DescriptorBudget, STREAM_BLOCK_BYTES};
 
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
@@ -256,6 +256,18 @@ impl Config {
 
     pub fn clients_max(&self) -> usize {
         self.int(Name::Maxclients) as usize
+    }
+
+    /// The largest `maxclients` that `budget` allows on `cores` cores. `None` without a listener for clients.
+    pub fn clients_fitting(&self, budget: DescriptorBudget, cores: usize) -> Option<usize> {
+        let listens = self.port() != 0 || self.tls_port() != 0 || self.unix_socket().is_some();
+        listens.then(|| budget.clients(cores, self.descriptor_shares(budget)))
+    }
+
+    /// Descriptors that HTTP connections and TLS handshakes may take.
+    pub fn descriptor_shares(&self, budget: DescriptorBudget) -> usize {
+        usize::from(self.http_port() != 0) * budget.http_connections()
+            + usize::from(self.tls_port() != 0) * budget.tls_handshakes()
     }
 
     /// Bytes of changes that are kept for replicas of Redis.

@@ -1,9 +1,5 @@
 //! Bounds of the HTTP side, each with its reason. Those of the engine hold besides ([`crate::limits`]).
 
-/// Connections at a time, and a quarter of the process' descriptors at most. Each takes some 10 KB; a browser has
-/// six. With one more, the one goes that has been silent for longest.
-pub const HTTP_CONNECTIONS_MAX: usize = 1024;
-
 /// Bytes of a request's headers. Browsers send 2 KB, and a key may be as long as that and more.
 pub const HTTP_HEADER_BYTES_MAX: usize = 64 * 1024;
 

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,12 +25,12 @@ use crate::config::Config;
 use crate::embed::Node;
 use crate::error::{Fatal, advice};
 use crate::rt::socket::set_patience;
-use crate::rt::{descriptors_max, stand_back};
+use crate::rt::{descriptor_budget, stand_back};
 use crate::tls::Settings;
 
 use super::auth::Visitor;
 use super::connections::{ConnectionTable, Place};
-use super::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADER_S, HTTP_SILENCE_S};
+use super::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADER_S, HTTP_SILENCE_S};
 use super::listening::listen;
 use super::routes::answer;
 use super::site::{Site, names_of};
@@ -95,8 +96,7 @@ impl Server {
         let ended = node.ended();
         let site = Rc::new(Site::new(node, self.names));
         let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
-        // The clients of other ports, and the log, need descriptors as well.
-        let connections = ConnectionTable::new(HTTP_CONNECTIONS_MAX.min(descriptors_max() / 4));
+        let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
@@ -130,21 +130,31 @@ async fn accept(
     certificate: Option<Rc<RefCell<Certificate>>>,
     connections: Rc<ConnectionTable>,
 ) {
+    let mut is_failing = false;
     loop {
-        let (socket, address) = match listener.accept().await {
+        let accepted = listener.accept().await;
+        let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
+        let (socket, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!("HTTP: accept: {error}");
+                if !was_failing {
+                    tracing::warn!("HTTP: accept: {error}; retrying");
+                }
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
+        if !descriptor_budget().leaves(socket.as_raw_fd(), 0) {
+            continue;
+        }
         let (end, registration) = AbortHandle::new_pair();
         // One too many is closed.
         if let Some(place) = connections.take(end) {
             let server = certificate.as_ref().map(|one| one.borrow_mut().present());
             let greeted = greet(socket, address, server, site.clone(), place);
             spawn_local(Abortable::new(greeted, registration));
+            // The connection that made room closes its socket only when its task runs.
+            tokio::task::yield_now().await;
         }
     }
 }

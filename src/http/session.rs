@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -164,9 +165,12 @@ impl<'s> HttpSession<'s> {
     /// Makes a connection of his that takes these commands.
     ///
     /// # Errors
-    /// The process has no descriptors left.
+    /// The process has no descriptors left outside the node's reserve.
     pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
         let socket = self.site.node.connect(&self.address.ip().to_string())?;
+        if !crate::rt::descriptor_budget().leaves(socket.as_raw_fd(), 0) {
+            return Err(io::Error::from_raw_os_error(libc::EMFILE));
+        }
         let login = self
             .login
             .iter()

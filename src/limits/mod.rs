@@ -4,11 +4,12 @@
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `eviction.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
 //! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `replicaof.rs`,
-//! partitioning in `groups.rs`, all else in this file.
+//! partitioning in `groups.rs`, open files in `descriptors.rs`, all else in this file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
 mod apply;
+mod descriptors;
 mod disk;
 mod eventual;
 mod eviction;
@@ -19,6 +20,7 @@ mod replicaof;
 mod scripts;
 
 pub use apply::*;
+pub use descriptors::*;
 pub use disk::*;
 pub use eventual::*;
 pub use eviction::*;

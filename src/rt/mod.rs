@@ -63,7 +63,7 @@ pub use executor::{counted, sleep, spawn, yield_now};
 pub use moment::Moment;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};
-pub use rlimits::{descriptors_max, raise_soft_limits};
+pub use rlimits::{descriptor_budget, descriptors_max, raise_soft_limits};
 #[cfg(feature = "sim")]
 pub use sim::{net, park, scratch};
 pub use threads::CoreThread;

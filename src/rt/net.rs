@@ -195,7 +195,7 @@ impl Listener {
     /// # Errors
     /// As accept(2); `EINVAL` once it was closed.
     pub async fn accept(&self) -> io::Result<Stream> {
-        let (fd, action) = (self.0.as_raw_fd(), Action::Accept);
+        let (fd, action) = (self.0.as_raw_fd(), Action::Accept(libc::SOCK_CLOEXEC));
         let op = Op { fd, action };
         // SAFETY: no memory is passed; the listener is kept until the operation ends.
         let (accepted, _listener) = unsafe { ring()?.awaited(op, self.clone()) }.await;

@@ -38,7 +38,6 @@ pub enum Completion {
     Accepted {
         token: Token,
         result: io::Result<RawFd>,
-        more: bool,
     },
     /// Bytes arrived in buffer `buffer` (to be recycled); no buffer and 0 bytes at the end.
     Received {
@@ -280,9 +279,11 @@ impl Ring {
         use_bytes(self.0.buffers.borrow_mut().bytes_mut(buffer, len))
     }
 
-    /// Accepts connections on `listener` until it fails or is cancelled (`more` false).
+    /// Accepts one connection on `listener`, as a non-blocking socket. Not multishot: the kernel would go on
+    /// taking descriptors while the core is busy.
     pub fn accept(&self, listener: RawFd, token: Token) {
-        self.push(listener, Action::AcceptMulti, ACCEPT | token);
+        let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+        self.push(listener, Action::Accept(flags), ACCEPT | token);
     }
 
     /// Receives from `socket` until it ends or fails, or buffers run out (`more` false).
@@ -337,7 +338,7 @@ impl Ring {
         }
     }
 
-    /// Ends the accept with `token`; it completes once more, with an error.
+    /// Ends the accept with `token`; unless it has a connection already, it completes with an error.
     pub fn cancel_accept(&self, listener: RawFd, token: Token) {
         self.push(listener, Action::Cancel(ACCEPT | token), IGNORE);
     }
@@ -498,7 +499,6 @@ fn decode(event: Event) -> Option<Completion> {
         ACCEPT => Some(Completion::Accepted {
             token,
             result: result.map(|fd| fd as RawFd),
-            more,
         }),
         RECEIVE => Some(Completion::Received {
             token,

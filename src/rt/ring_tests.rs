@@ -42,36 +42,32 @@ async fn failure(ring: &Ring) -> i32 {
                 ..
             },
         ] => result.as_ref().unwrap_err().raw_os_error(),
-        [Completion::Accepted { result, more, .. }] if !more => {
-            result.as_ref().unwrap_err().raw_os_error()
-        }
+        [Completion::Accepted { result, .. }] => result.as_ref().unwrap_err().raw_os_error(),
         other => panic!("{other:?}"),
     };
     errno.unwrap()
 }
 
 #[test]
-fn a_listener_accepts_until_it_is_cancelled() {
+fn an_accept_takes_one_connection_or_is_cancelled() {
     as_main_task(async |ring| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = |_| TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let clients: Vec<_> = (0..100).map(connect).collect();
-        ring.accept(listener.as_raw_fd(), 7);
-        let mut accepted = Vec::new();
-        while accepted.len() < clients.len() {
-            for completion in next(ring).await {
-                let Completion::Accepted {
-                    token: 7,
-                    result: Ok(fd),
-                    more: true,
-                } = completion
-                else {
-                    panic!("{completion:?}");
-                };
-                // SAFETY: the descriptor is new.
-                accepted.push(unsafe { OwnedFd::from_raw_fd(fd) });
+        for _ in &clients {
+            ring.accept(listener.as_raw_fd(), 7);
+            match next(ring).await[..] {
+                [
+                    Completion::Accepted {
+                        token: 7,
+                        result: Ok(fd),
+                    },
+                    // SAFETY: the descriptor is new.
+                ] => drop(unsafe { OwnedFd::from_raw_fd(fd) }),
+                ref other => panic!("{other:?}"),
             }
         }
+        ring.accept(listener.as_raw_fd(), 7);
         ring.cancel_accept(listener.as_raw_fd(), 7);
         assert_eq!(failure(ring).await, libc::ECANCELED);
     });

@@ -1,5 +1,7 @@
 //! The resource limits of the process.
 
+use crate::limits::DescriptorBudget;
+
 /// Raises the soft limits of open files and locked memory to the hard ones. A shell's are low.
 pub fn raise_soft_limits() {
     descriptors_max();
@@ -9,6 +11,15 @@ pub fn raise_soft_limits() {
 /// Raises the soft limit of open files to the hard one, and answers it.
 pub fn descriptors_max() -> usize {
     raise(libc::RLIMIT_NOFILE as i32)
+}
+
+/// The division of the current soft limit of open files. One system call; a simulation has a fixed limit.
+pub fn descriptor_budget() -> DescriptorBudget {
+    let limit = match cfg!(feature = "sim") {
+        true => 1 << 20,
+        false => soft(get(libc::RLIMIT_NOFILE as i32)),
+    };
+    DescriptorBudget { limit }
 }
 
 /// The soft limit of locked memory.

@@ -32,6 +32,26 @@ pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
+/// Accepts a connection that is in the backlog of `listener`, as a non-blocking socket. Only one thread may accept
+/// on it.
+///
+/// # Errors
+/// As accept(2); `WouldBlock` if the backlog is empty.
+pub fn accept_queued(listener: &OwnedFd) -> io::Result<OwnedFd> {
+    let mut watched = libc::pollfd {
+        fd: listener.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    // Cheaper than a failing accept, which allocates a socket first; and the listener may be a blocking one.
+    // SAFETY: the pointer is to one local.
+    if unsafe { libc::poll(&mut watched, 1, 0) } != 1 {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+    let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+    Ok(SockRef::from(listener).accept4(flags)?.0.into())
+}
+
 /// An unbound TCP socket for `address`, with SO_REUSEADDR.
 fn reusable(address: SocketAddr) -> io::Result<socket2::Socket> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;

@@ -1,14 +1,15 @@
 //! How a connection begins: who is taken, and who is only told why not.
 
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use crate::client::Client;
-use crate::limits::TURNED_AWAY_MAX;
+use crate::limits::{ACCEPTS_MAX, TURNED_AWAY_MAX};
 use crate::node::Engine;
 use crate::resp::Protocol;
-use crate::rt::Ring;
 use crate::rt::socket::Socket;
+use crate::rt::{self, Ring};
 use crate::session::Session;
 
 use super::connection::Connection;
@@ -37,40 +38,49 @@ impl Connections {
         }
     }
 
-    /// A listener brought a connection, or no more for now.
+    /// A listener brought a connection, or failed. Takes those that wait behind it, too.
     pub(super) fn accepted(
         &mut self,
         ring: &Ring,
         token: u64,
-        result: std::io::Result<RawFd>,
-        more: bool,
+        result: io::Result<RawFd>,
         now_ms: u64,
     ) {
-        let failed = result.is_err();
-        match result {
-            Ok(fd) => {
-                self.accept_failed = false;
-                // SAFETY: the kernel just made this descriptor for us.
-                let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+        // SAFETY: the kernel just made this descriptor for us.
+        let first = result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
+        let admitted = first.and_then(|first| {
+            self.descriptors = rt::descriptor_budget();
+            self.admit(ring, token, first, now_ms);
+            for _ in 1..ACCEPTS_MAX {
+                let socket = self.listeners[token as usize].accept_queued()?;
                 self.admit(ring, token, socket, now_ms);
             }
-            Err(error) if !self.closing && !self.accept_failed => {
-                self.accept_failed = true;
-                tracing::warn!("accept: {error}; connections wait until descriptors free up");
-            }
-            Err(_) => {}
-        }
-        if !more {
-            match failed {
+            Ok(())
+        });
+        match admitted {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                if !self.closing && !std::mem::replace(&mut self.accept_failed, true) {
+                    tracing::warn!("accept: {error}; connections wait until descriptors free up");
+                }
                 // At once it would only fail again, as often as the core turns.
-                true => self.unaccepting.push(token),
-                false => self.accept(ring, token),
+                self.unaccepting.push(token);
+            }
+            _ => {
+                self.accept_failed = false;
+                self.accept(ring, token);
             }
         }
     }
 
     /// Begins to serve a connection that a listener brought, or hands it to who is to see it first.
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
+        if !self.descriptors.leaves(socket.as_raw_fd(), 0) {
+            self.counters.connections_rejected += 1;
+            if self.listeners[token as usize].door.handshakes().is_none() {
+                Socket::accepted(socket, 0).send_last(TOO_MANY);
+            }
+            return;
+        }
         match self
             .listeners
             .get_mut(token as usize)
@@ -134,6 +144,9 @@ impl Connections {
             Handoff::Secured(socket, session) => (socket.into(), Some(session), None),
             Handoff::Local(socket, path) => (socket, None, Some(path)),
         };
+        // A rejected client lingers for seconds, but not on the descriptors of HTTP and of TLS handshakes.
+        let shares = self.limits.descriptor_shares;
+        let may_linger = self.descriptors.leaves(socket.as_raw_fd(), shares);
         let socket = Socket::accepted(socket, self.limits.keepalive_s);
         let refusal = if self.limits.protected
             && self.needs_no_password
@@ -147,7 +160,7 @@ impl Connections {
         };
         if let Some(text) = refusal {
             self.counters.connections_rejected += 1;
-            if self.turned_away == TURNED_AWAY_MAX {
+            if self.turned_away == TURNED_AWAY_MAX || !may_linger {
                 if session.is_none() {
                     socket.send_last(text);
                 }

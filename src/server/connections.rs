@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::client::Wait;
+use crate::limits::DescriptorBudget;
 use crate::metrics::Counters;
+use crate::rt;
 
 use super::connection::Connection;
 use super::events::ConnectionEvent;
@@ -48,6 +50,8 @@ pub struct Connections {
     pub(super) turned_away: usize,
     pub(super) wire: Wire,
     pub(super) limits: Limits,
+    /// As of the last accept: the limit of a running process can be changed.
+    pub(super) descriptors: DescriptorBudget,
     /// Whoever connects is served without a password.
     pub(super) needs_no_password: bool,
     pub(super) open: bool,
@@ -112,6 +116,7 @@ impl Connections {
             turned_away: 0,
             wire: Wire::default(),
             limits,
+            descriptors: rt::descriptor_budget(),
             needs_no_password: true,
             open: false,
             closing: false,

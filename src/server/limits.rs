@@ -1,7 +1,7 @@
 //! What bounds connections, as the settings have it.
 
 use crate::config::{Config, OutputLimit};
-use crate::rt::memory;
+use crate::rt::{self, memory};
 use crate::session::{Role, Session};
 
 /// What a connection may leave unread.
@@ -29,6 +29,8 @@ impl Unread {
 pub struct Limits {
     /// Of all cores together.
     pub clients_max: usize,
+    /// Descriptors that are left to HTTP and to TLS handshakes.
+    pub descriptor_shares: usize,
     /// Seconds of silence after which a connection is closed; 0 = never.
     pub timeout_s: u64,
     pub keepalive_s: u32,
@@ -47,6 +49,7 @@ impl Limits {
         let output = config.output_limits();
         Limits {
             clients_max: config.clients_max(),
+            descriptor_shares: config.descriptor_shares(rt::descriptor_budget()),
             timeout_s: config.timeout().map_or(0, |timeout| timeout.as_secs()),
             keepalive_s: config
                 .tcp_keepalive()
@@ -66,6 +69,7 @@ impl Default for Limits {
     fn default() -> Self {
         Limits {
             clients_max: 10_000,
+            descriptor_shares: 0,
             timeout_s: 0,
             keepalive_s: 300,
             unread: Unread::default(),

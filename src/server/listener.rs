@@ -1,10 +1,12 @@
 //! One socket where clients connect, and what becomes of whom it brings.
 
 use std::fs;
+use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::rt::socket;
 use crate::tls::Handshakes;
 
 use super::handoff::HandoffQueue;
@@ -56,6 +58,11 @@ impl Drop for Local {
 }
 
 impl Listener {
+    /// A connection from the backlog, as a non-blocking socket. Never waits: `WouldBlock` if there is none.
+    pub(super) fn accept_queued(&self) -> io::Result<OwnedFd> {
+        socket::accept_queued(&self.socket)
+    }
+
     pub(super) fn plain(socket: impl Into<OwnedFd>) -> Listener {
         Listener {
             socket: socket.into(),

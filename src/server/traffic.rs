@@ -20,11 +20,9 @@ impl Connections {
                 more,
             } => self.received(ring, token, result, buffer, more, engine),
             Completion::Sent { token, result } => self.sent(ring, token, result),
-            Completion::Accepted {
-                token,
-                result,
-                more,
-            } => self.accepted(ring, token, result, more, engine.now_ms()),
+            Completion::Accepted { token, result } => {
+                self.accepted(ring, token, result, engine.now_ms())
+            }
         }
     }
 

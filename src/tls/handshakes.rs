@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustls::ServerConfig;
 
-use crate::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKES_MAX};
-use crate::rt::stand_back;
+use crate::limits::TLS_HANDSHAKE_MS;
+use crate::rt::{descriptor_budget, stand_back};
 use crate::sync::Mutex;
 
 use super::{Handshake, Session, Settings};
@@ -304,7 +304,7 @@ impl Greeter {
             Ok(handshake) => handshake,
             Err(why) => return self.tell(None, &why),
         };
-        if self.guests.len() >= TLS_HANDSHAKES_MAX {
+        if self.guests.len() >= descriptor_budget().tls_handshakes() {
             // Who says nothing keeps nobody out.
             let oldest = self.guests.remove(0);
             self.tell(

@@ -9,6 +9,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question, each};
 use crate::node::raft_core::Save;
 use crate::resp::{Error, OwnedArgs, Reply, encode_error};
+use crate::rt;
 use crate::shard::Caller;
 use crate::tls;
 
@@ -111,6 +112,16 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         let text = "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - a partitioned \
                     cluster has no eventual databases";
         return answer(client, Err(Error::fixed(text)));
+    }
+    if config.clients_max() > engine.config.clients_max()
+        && let Some(fitting) = config.clients_fitting(rt::descriptor_budget(), engine.layout.cores)
+        && fitting < config.clients_max()
+    {
+        let text = format!(
+            "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is not able \
+             to handle the specified number of clients, try with {fitting}"
+        );
+        return answer(client, Err(Error::new(text)));
     }
     if config.tls_port() != 0
         && let Some(name) = changes.own.iter().find(|name| name.is_of_client_tls())

@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use crate::limits::{PEER_ADDRESSES_MAX, PEER_STRANGERS_MAX};
+use crate::limits::PEER_ADDRESSES_MAX;
+use crate::rt::descriptor_budget;
 use crate::rt::net::Stream;
 
 /// What a user is told to do where nodes of several machines do not come together.
@@ -105,7 +106,7 @@ impl Strangers {
         let addresses = self.addresses.borrow();
         let is_expected = address.is_some_and(|address| addresses.contains(&address));
         let count = &self.counts[usize::from(is_expected)];
-        (count.get() < PEER_STRANGERS_MAX).then(|| {
+        (count.get() < descriptor_budget().unauthenticated_peers()).then(|| {
             count.set(count.get() + 1);
             Stranger {
                 strangers: self.clone(),

@@ -40,13 +40,18 @@ pub(super) type Served = LocalBoxFuture<'static, Result<Bytes, String>>;
 /// Accepts a listener's connections until the transport stops.
 pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
     let _running = Running::new(&shared);
+    let mut is_failing = false;
     while !shared.is_stopping() {
-        match listener.accept().await {
+        let accepted = listener.accept().await;
+        let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
+        match accepted {
             Ok(stream) if shared.is_stopping() => stream.shutdown(),
             Ok(stream) => admit(&shared, stream),
             Err(_) if shared.is_stopping() => break,
             Err(error) => {
-                tracing::warn!("cannot accept a peer connection: {error}");
+                if !was_failing {
+                    tracing::warn!("cannot accept a peer connection: {error}; retrying");
+                }
                 rt::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -26,9 +26,6 @@ const READY_MAX: usize = BUFFERS as usize / 2;
 /// Buffers that one socket fills in a turn, at most.
 const RECEIVES_MAX: usize = 32;
 
-/// Connections that one listener accepts in a turn, at most.
-const ACCEPTS_MAX: usize = 64;
-
 /// epoll_wait(2) counts whole milliseconds. Shorter sleeps use ppoll(2).
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -52,7 +49,7 @@ impl Slot {
     fn wanted(&self) -> u32 {
         let writable = self.writer.map_or(0, |_| WRITABLE);
         match self.reader {
-            Some((Action::AcceptMulti | Action::ReceiveMulti, _)) => READABLE | writable,
+            Some((Action::ReceiveMulti, _)) => READABLE | writable,
             Some(_) => READABLE | writable | ONE_SHOT,
             None if writable != 0 => writable | ONE_SHOT,
             None => 0,
@@ -158,7 +155,7 @@ impl Epoll {
                     self.events.push(Event::last(target, -libc::ECANCELED));
                 }
             }
-            Action::AcceptMulti | Action::Accept => {
+            Action::Accept(_) => {
                 set_nonblocking(fd);
                 self.set_reader(fd, action, tag);
             }
@@ -252,7 +249,6 @@ impl Epoll {
         if ready & (READABLE | BROKEN) != 0 {
             slot.reader = slot.reader.filter(|op| match *op {
                 (Action::ReceiveMulti, tag) => self.receive(fd, tag),
-                (Action::AcceptMulti, tag) => self.accept(fd, tag),
                 op => self.retry(fd, op),
             });
         }
@@ -263,7 +259,7 @@ impl Epoll {
     /// Answers whether the operation still waits.
     fn retry(&mut self, fd: RawFd, (action, tag): (Action, u64)) -> bool {
         let result = attempt(fd, action);
-        if let (Action::Accept, Some(accepted @ 0..)) = (action, result) {
+        if let (Action::Accept(_), Some(accepted @ 0..)) = (action, result) {
             *self.slot(accepted) = Slot::default();
         }
         self.events
@@ -317,22 +313,6 @@ impl Epoll {
             }
         }
         self.unread.clear();
-    }
-
-    /// Answers whether the operation goes on.
-    fn accept(&mut self, fd: RawFd, tag: u64) -> bool {
-        for _ in 0..ACCEPTS_MAX {
-            let Some(result) = attempt(fd, Action::AcceptMulti) else {
-                break;
-            };
-            let more = result >= 0;
-            let event = Event::last(tag, result);
-            self.events.push(Event { more, ..event });
-            if !more {
-                return false;
-            }
-        }
-        true
     }
 
     /// Has the kernel watch for what the descriptor's operations wait for. They fail if it cannot.
@@ -390,8 +370,8 @@ fn attempt(fd: RawFd, action: Action) -> Option<i32> {
                 libc::send(fd, bytes.cast(), length as usize, SEND_FLAGS)
             }
             Action::SendMessage(header) => libc::sendmsg(fd, header, SEND_FLAGS),
-            Action::Accept | Action::AcceptMulti => {
-                let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+            Action::Accept(flags) => {
+                let flags = flags | libc::SOCK_NONBLOCK;
                 libc::accept4(fd, null_mut(), null_mut(), flags) as isize
             }
             Action::Connect(..) => {

@@ -16,13 +16,12 @@ pub(in crate::rt) struct Op {
     allow(dead_code, reason = "sockets and scratch files are simulated")
 )]
 pub(in crate::rt) enum Action {
-    /// Accepts non-blocking sockets until it fails or is cancelled.
-    AcceptMulti,
     /// Receives into the ring's buffers until the end of the stream, an error or a cancellation.
     ReceiveMulti,
-    /// Ends the multishot operation with this tag.
+    /// Ends the accept or the multishot operation with this tag.
     Cancel(u64),
-    Accept,
+    /// Accepts one connection, with these flags of accept4(2).
+    Accept(i32),
     Connect(*const libc::sockaddr, libc::socklen_t),
     Receive(*mut u8, u32),
     /// May be short.

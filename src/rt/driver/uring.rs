@@ -157,14 +157,13 @@ impl Uring {
 fn entry(Op { fd, action }: Op) -> squeue::Entry {
     let fd = Fd(fd);
     match action {
-        Action::AcceptMulti => opcode::AcceptMulti::new(fd)
-            .flags(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)
-            .build(),
         Action::ReceiveMulti => opcode::RecvMulti::new(fd, GROUP).build(),
         Action::Cancel(tag) => opcode::AsyncCancel::new(tag).build(),
-        Action::Accept => opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())
-            .flags(libc::SOCK_CLOEXEC)
-            .build(),
+        Action::Accept(flags) => {
+            opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())
+                .flags(flags)
+                .build()
+        }
         Action::Connect(address, length) => opcode::Connect::new(fd, address, length).build(),
         Action::Receive(bytes, length) => opcode::Recv::new(fd, bytes, length).build(),
         Action::Send(bytes, length) => opcode::Send::new(fd, bytes, length)

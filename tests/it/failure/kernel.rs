@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{ARGS, check, is_root, set};
-use crate::kit::{Node, Value, ok, program};
+use super::{ARGS, is_root};
+use crate::kit::{Node, Value, program};
 
 const NOBODY: u32 = 65534;
 
@@ -83,7 +83,7 @@ fn a_directory_that_cannot_be_written_is_named() {
 #[test]
 fn too_few_descriptors_to_start_are_named() {
     let directory = tempfile::tempdir().expect("a directory");
-    for count in [8, 12, 16, 20, 24, 32] {
+    for count in [8, 12, 16, 20, 24, 32, 96] {
         let mut node = start(program(), directory.path(), &ARGS, |command| {
             limit(command, libc::RLIMIT_NOFILE, count);
         });
@@ -99,31 +99,4 @@ fn too_few_descriptors_to_start_are_named() {
             }
         }
     }
-}
-
-/// Descriptors run out while it serves: clients that came before stay, and new ones come again
-/// when some have left.
-#[test]
-fn running_out_of_descriptors_harms_nobody() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut node = start(program(), directory.path(), &ARGS, |command| {
-        limit(command, libc::RLIMIT_NOFILE, 96);
-    });
-    let mut first = node.connect();
-    assert_eq!(set(&mut first, 0), ok());
-    let crowd: Vec<_> = (0..150)
-        .map(|_| std::net::TcpStream::connect(("127.0.0.1", node.port)))
-        .collect();
-    assert_eq!(set(&mut first, 1), ok());
-    // Without descriptors there is no checkpoint, and no harm.
-    let saved = first.ask("SAVE");
-    assert!(matches!(saved, Value::Error(_)), "{saved:?}");
-    let lines = node.output().lines().count();
-    assert!(lines < 40, "{lines} lines of output");
-    drop(crowd);
-    let mut later = node.connect();
-    check(&mut later, 2);
-    assert_eq!(set(&mut later, 2), ok());
-    node.kill();
-    super::check_restarted(directory.path(), 3);
 }

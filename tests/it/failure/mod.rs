@@ -2,6 +2,7 @@
 //! that was acknowledged is lost.
 
 mod backend;
+mod descriptors;
 mod disk;
 mod host;
 mod kernel;

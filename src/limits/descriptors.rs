@@ -1,0 +1,81 @@
+//! How the limit of open files (`ulimit -n`) is divided between the node and its listeners.
+//!
+//! The highest descriptor numbers are a reserve for files and peer links. The kernel always assigns the lowest
+//! free number, so a listener keeps out of the reserve by closing a connection whose number lies in it. That needs
+//! no counting, and holds with several nodes in a process and beside an application's descriptors. The shares
+//! below the reserve keep one listener from starving another.
+
+/// The reserve is an eighth of the limit, within these bounds: from the links of five nodes and the files of a
+/// checkpoint, to fjall's file cache and the links of the largest partitioned cluster.
+pub const DESCRIPTORS_RESERVED_MIN: usize = 32;
+pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
+
+/// Descriptors that an idle node holds (standard streams, databases, log segments, peer links), and those that
+/// each core adds (rings, wake-ups, listeners).
+const DESCRIPTORS_OF_NODE: usize = 40;
+const DESCRIPTORS_OF_CORE: usize = 8;
+
+/// HTTP connections at a time. Each takes some 10 KB; a browser has six. One more closes the longest idle one.
+pub const HTTP_CONNECTIONS_MAX: usize = 1024;
+
+/// Connections that one listener accepts in a turn: a reconnecting fleet is served within a few turns.
+pub const ACCEPTS_MAX: usize = 256;
+
+/// The division of one limit of open files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DescriptorBudget {
+    pub limit: usize,
+}
+
+impl DescriptorBudget {
+    /// Descriptors that no client's connection may keep.
+    pub fn reserved(self) -> usize {
+        (self.limit / 8).clamp(DESCRIPTORS_RESERVED_MIN, DESCRIPTORS_RESERVED_MAX)
+    }
+
+    /// Whether a new connection's descriptor leaves the reserve and `spare` more for others.
+    pub fn leaves(self, descriptor: i32, spare: usize) -> bool {
+        descriptor as usize + spare + self.reserved() < self.limit
+    }
+
+    /// HTTP connections at a time.
+    pub fn http_connections(self) -> usize {
+        HTTP_CONNECTIONS_MAX.min(self.limit / 4)
+    }
+
+    /// Clients' TLS handshakes at a time.
+    pub fn tls_handshakes(self) -> usize {
+        (self.limit / 8).clamp(1, super::TLS_HANDSHAKES_MAX)
+    }
+
+    /// Unauthenticated connections on the peer port, of each of its two classes. A member begins as one, so they
+    /// may use the reserve: a quarter of it together.
+    pub fn unauthenticated_peers(self) -> usize {
+        super::PEER_STRANGERS_MAX.min(self.reserved() / 8)
+    }
+
+    /// The largest `maxclients` of a node whose other listeners take `shares`. It may be 0.
+    pub fn clients(self, cores: usize, shares: usize) -> usize {
+        let own = DESCRIPTORS_OF_NODE + DESCRIPTORS_OF_CORE * cores;
+        self.limit.saturating_sub(self.reserved() + own + shares)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_shares_together_stay_below_the_reserve() {
+        for limit in [256, 1024, 4096, 65_536, 1 << 30] {
+            let budget = DescriptorBudget { limit };
+            let shares = budget.http_connections() + budget.tls_handshakes();
+            let clients = budget.clients(2, shares);
+            assert!(clients > 0, "{limit}");
+            assert!(budget.leaves((clients + DESCRIPTORS_OF_NODE) as i32, shares));
+            assert!(!budget.leaves((limit - budget.reserved()) as i32, 0));
+            assert!(budget.unauthenticated_peers() * 2 <= budget.reserved() / 4);
+        }
+        assert_eq!(DescriptorBudget { limit: 16 }.clients(1, 0), 0);
+    }
+}

@@ -1,0 +1,241 @@
+//! A low limit of open files: clients are rejected before the node lacks descriptors, and a node that does lack them
+//! waits.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+
+use super::kernel::{limit, start};
+use super::{ARGS, check, check_restarted, set_until_refused};
+use crate::kit::{
+    Certificates, Cluster, Connection, Node, PATIENCE, Secured, bulk, eventually, field, free_port,
+    ok, program,
+};
+
+const LIMIT: u64 = 256;
+
+/// Connections to one listener: more than the limit, fewer than its backlog.
+const CROWD: usize = 300;
+
+const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
+
+fn connect(port: u16) -> TcpStream {
+    let stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts");
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream
+}
+
+/// Idle connections. Returns once the node has accepted them, which it does in order.
+fn crowd(port: u16) -> Vec<TcpStream> {
+    quorate::rt::descriptors_max();
+    let crowd = (0..CROWD).map(|_| connect(port)).collect();
+    let mut last = connect(port);
+    // Every listener ends a connection that ends.
+    let _ = last.shutdown(std::net::Shutdown::Write);
+    let _ = std::io::copy(&mut last, &mut std::io::sink());
+    crowd
+}
+
+fn first_line(stream: impl std::io::Read) -> String {
+    let mut line = String::new();
+    let _ = BufReader::new(stream).read_line(&mut line);
+    line
+}
+
+fn maxclients(connection: &mut Connection) -> u64 {
+    let reply = connection.ask("CONFIG GET maxclients");
+    reply.elements()[1].text().parse().unwrap()
+}
+
+/// Sets the soft limit of a running process, and returns the previous one.
+fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
+    let (process, resource) = (process_id as i32, libc::RLIMIT_NOFILE);
+    // SAFETY: zeros are an rlimit, and both calls take a local.
+    unsafe {
+        let mut old: libc::rlimit = std::mem::zeroed();
+        assert_eq!(
+            libc::prlimit(process, resource, std::ptr::null(), &mut old),
+            0
+        );
+        let new = libc::rlimit {
+            rlim_cur: soft,
+            ..old
+        };
+        assert_eq!(
+            libc::prlimit(process, resource, &new, std::ptr::null_mut()),
+            0
+        );
+        old.rlim_cur
+    }
+}
+
+/// Writes across several log segments and takes a checkpoint. Returns the number of keys.
+fn expect_new_files(connection: &mut Connection) -> usize {
+    assert_eq!(set_until_refused(connection, 300), (300, None));
+    assert_eq!(connection.ask("SAVE"), ok());
+    300
+}
+
+#[test]
+fn maxclients_is_fitted_to_the_limit_at_the_start_and_in_config_set() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = start(program(), directory.path(), &ARGS, |command| {
+        limit(command, libc::RLIMIT_NOFILE, LIMIT);
+    });
+    let mut first = node.connect();
+    let fitting = maxclients(&mut first);
+    assert!((LIMIT / 2..LIMIT).contains(&fitting), "{fitting}");
+    let warning = format!("maxclients is lowered from 10000 to {fitting}");
+    assert!(node.output().contains(&warning), "{}", node.output());
+    let refused = first.ask(&format!("CONFIG SET timeout 9 maxclients {}", fitting + 1));
+    let advice = format!("try with {fitting}");
+    assert!(refused.text().ends_with(&advice), "{refused:?}");
+    assert_eq!(first.ask("CONFIG GET timeout").elements()[1], bulk("0"));
+    assert_eq!(first.ask("CONFIG SET maxclients 5"), ok());
+    assert_eq!(first.ask(&format!("CONFIG SET maxclients {fitting}")), ok());
+
+    let crowd = crowd(node.port);
+    assert_eq!(first_line(&crowd[CROWD - 1]), TOO_MANY);
+    let clients = first.ask("INFO clients").text();
+    let connected: u64 = field(&clients, "connected_clients")
+        .unwrap()
+        .parse()
+        .unwrap();
+    // A connection of the node's start may have left since.
+    assert!((fitting - 1..=fitting).contains(&connected), "{connected}");
+    let written = expect_new_files(&mut first);
+    drop(crowd);
+    check(&mut node.connect(), written);
+    node.kill();
+    check_restarted(directory.path(), written);
+}
+
+/// A node that listens in every way.
+struct Listeners {
+    node: Node,
+    socket: String,
+    tls: u16,
+    http: u16,
+    peer: u16,
+    certificates: Certificates,
+    _directory: tempfile::TempDir,
+}
+
+impl Listeners {
+    fn start(backend: &str, open_files: Option<u64>) -> Listeners {
+        let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
+        let socket = directory.path().join("socket").display().to_string();
+        let (tls, http, peer) = (free_port(), free_port(), free_port());
+        let secured = certificates.arguments(tls);
+        let ports = [http, peer].map(|port| port.to_string());
+        let mut args: Vec<&str> = secured.iter().map(String::as_str).collect();
+        args.extend(ARGS);
+        args.extend(["--io-backend", backend, "--unixsocket", &socket]);
+        args.extend(["--http-port", &ports[0], "--peer-port", &ports[1]]);
+        let data = directory.path().join("data");
+        let node = start(program(), &data, &args, |command| {
+            if let Some(open_files) = open_files {
+                limit(command, libc::RLIMIT_NOFILE, open_files);
+            }
+        });
+        Listeners {
+            node,
+            socket,
+            tls,
+            http,
+            peer,
+            certificates,
+            _directory: directory,
+        }
+    }
+
+    /// A crowd on each listener.
+    fn crowd(&self) -> (Vec<Vec<TcpStream>>, Vec<UnixStream>) {
+        let ports = [self.tls, self.http, self.node.port, self.peer];
+        let crowds = ports.map(crowd).into();
+        let connect = |_| UnixStream::connect(&self.socket).unwrap();
+        let local: Vec<_> = (0..CROWD).map(connect).collect();
+        local[CROWD - 1].set_read_timeout(Some(PATIENCE)).unwrap();
+        assert_eq!(first_line(&local[CROWD - 1]), TOO_MANY);
+        (crowds, local)
+    }
+
+    fn expect_no_shortage(&self) {
+        let output = self.node.output();
+        assert!(!output.contains("Too many open files"), "{output}");
+    }
+
+    fn is_live(&self) -> bool {
+        let mut stream = connect(self.http);
+        let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        first_line(stream).contains("200")
+    }
+}
+
+#[test]
+fn crowds_on_all_listeners_leave_room_for_files_and_health_probes() {
+    for backend in ["auto", "epoll"] {
+        let mut listeners = Listeners::start(backend, Some(LIMIT));
+        let mut first = listeners.node.connect();
+        let crowds = listeners.crowd();
+        expect_new_files(&mut first);
+        assert!(listeners.is_live(), "{backend}");
+        listeners.expect_no_shortage();
+        drop(crowds);
+        let client = listeners.certificates.client();
+        eventually("a TLS client is served", || {
+            Secured::connect(&client, listeners.tls)
+                .ask("PING")
+                .as_deref()
+                == Some("+PONG")
+        });
+    }
+}
+
+/// As in a process whose other descriptors the node does not know of: `maxclients` is too high.
+#[test]
+fn no_listener_uses_the_reserve_of_a_lowered_limit() {
+    let mut listeners = Listeners::start("auto", None);
+    let mut first = listeners.node.connect();
+    set_soft_limit(listeners.node.process_id(), LIMIT);
+    assert!(maxclients(&mut first) > LIMIT);
+    let clients = crowd(listeners.node.port);
+    assert_eq!(first_line(&clients[CROWD - 1]), TOO_MANY);
+    let crowds = listeners.crowd();
+    expect_new_files(&mut first);
+    listeners.expect_no_shortage();
+    drop((clients, crowds));
+    eventually("HTTP answers", || listeners.is_live());
+}
+
+#[test]
+fn nodes_without_descriptors_wait_for_peer_links_and_clients() {
+    let mut cluster = Cluster::of_three(&[]);
+    let (leader, restarted) = (cluster.leader(), cluster.follower());
+    let others = [leader, 3 - leader - restarted];
+    let mut client = cluster.connect(leader);
+    assert_eq!(client.ask("SET before 1"), ok());
+    let limits = others.map(|node| set_soft_limit(cluster.process_id(node), 3));
+    cluster.kill(restarted);
+    cluster.start(restarted, &[]);
+    let mut waiting = Vec::new();
+    for node in others {
+        // io_uring's pending accept has the old limit: its connection is rejected, not kept waiting.
+        let open = || cluster.entrance(node).open(PATIENCE).unwrap();
+        drop(open());
+        waiting.push(open());
+        for text in ["cannot accept a peer connection", "connections wait"] {
+            eventually(text, || cluster.said(node).contains(text));
+        }
+    }
+    for (node, soft) in others.into_iter().zip(limits) {
+        assert!(cluster.is_running(node), "{}", cluster.said(node));
+        set_soft_limit(cluster.process_id(node), soft);
+    }
+    for connection in &mut waiting {
+        assert_eq!(connection.ask("PING").text(), "PONG");
+    }
+    eventually("a write on all nodes", || client.ask("SET after 2") == ok());
+    cluster.wait_for_all(3);
+    cluster.expect_equal_digests();
+}
