@@ -8,12 +8,19 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
+/// Why a voter withholds its vote, and what to do. Errors, the log and the tools all use this text.
+pub const WITHHELD_VOTE: &str = "a machine crash may have lost writes acknowledged at low or medium, so the \
+    rebooted nodes do not vote until every voter is back. Start the missing voters, or restart the rebooted nodes \
+    with --cluster-vote-after-loss yes, which gives up those writes";
+
 /// Why a proposal or a read could not be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unavailable {
     /// This node does not lead and knows no leader, or leads and reaches no quorum. Nothing was
     /// done.
     NoLeader,
+    /// As [`Unavailable::NoLeader`], for the reason [`WITHHELD_VOTE`].
+    VotesWithheld,
     /// Another node leads: ask that one. Nothing was done.
     NotLeader {
         /// The leader's node id.
@@ -51,6 +58,7 @@ impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unavailable::NoLeader => f.write_str("CLUSTERDOWN no leader is known"),
+            Unavailable::VotesWithheld => write!(f, "{}: {WITHHELD_VOTE}", Unavailable::NoLeader),
             Unavailable::NotLeader { leader, address } => {
                 write!(
                     f,

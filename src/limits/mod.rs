@@ -4,7 +4,8 @@
 //! other stands in `peers.rs`, what scripts may take in `scripts.rs`, what evicting keys may take in `eviction.rs`,
 //! what eventual databases may take in `eventual.rs`, what waits between the log and the shards in `apply.rs`,
 //! full and stalled disks in `disk.rs`, messages in `pubsub.rs`, replication from a source in `replicaof.rs`,
-//! partitioning in `groups.rs`, open files in `descriptors.rs`, all else in this file.
+//! partitioning in `groups.rs`, open files in `descriptors.rs`, crashes and clocks in `restart.rs`, all else in this
+//! file.
 //!
 //! Names end in their unit, and in `MAX` or `MIN` where they are one.
 
@@ -17,6 +18,7 @@ mod groups;
 mod peers;
 mod pubsub;
 mod replicaof;
+mod restart;
 mod scripts;
 
 pub use apply::*;
@@ -28,6 +30,7 @@ pub use groups::*;
 pub use peers::*;
 pub use pubsub::*;
 pub use replicaof::*;
+pub use restart::*;
 pub use scripts::*;
 
 /// Databases that `SELECT` reaches (Redis' default).

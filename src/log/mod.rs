@@ -115,6 +115,10 @@ pub trait Log {
     /// Makes everything appended so far durable (`medium`'s once a second).
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
 
+    /// To be called once a second. After a few calls that find every record synced, with no unsynced
+    /// append between them, a machine crash no longer counts as a possible loss.
+    fn report_synced(&self) {}
+
     /// What the disk says while appends wait for room on it. They are done once there is some.
     fn lacks_room(&self) -> Option<String> {
         None
@@ -164,6 +168,10 @@ macro_rules! forward_to_log {
 
         fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
             self.log.sync()
+        }
+
+        fn report_synced(&self) {
+            self.log.report_synced();
         }
 
         fn lacks_room(&self) -> Option<String> {

@@ -1,11 +1,12 @@
 //! The shutdown marker beside a log: the machine boot in which the log was last open, whether it was
 //! closed cleanly, and whether it held records acknowledged before fsync.
 //!
-//! A text file, replaced by rename, always synced:
+//! A text file, replaced by rename and synced. Only the `relaxed` digit is overwritten in place, which needs
+//! neither a descriptor nor disk space.
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
-//! relaxed 0|1              1: set before the first record acknowledged without fsync
+//! relaxed 0|1              1: set before a record is acknowledged without fsync, cleared after a quiet period
 //! clean 0|<n>              n > 0: closed cleanly, n is the end (frame sequence, or index + 1)
 //! lost 0|1                 1: a crash may have lost acknowledged records; recorded nowhere else
 //! ```
@@ -14,9 +15,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::Fatal;
+use crate::limits::{MARKER_QUIET_S_MAX, MARKER_QUIET_S_MIN};
+use crate::rt;
 
 use super::directory;
 
@@ -46,6 +50,40 @@ pub(crate) struct Found {
 pub(crate) struct ShutdownMarker {
     directory: PathBuf,
     content: Content,
+    /// The file and the offset of the `relaxed` digit, once it has been written.
+    digit: Option<(File, u64)>,
+    quiet: QuietPeriod,
+}
+
+/// Decides when `relaxed` is cleared. Setting it again costs an fsync on the Raft core, so the period doubles
+/// while unsynced writes keep returning.
+struct QuietPeriod {
+    /// Seconds since the last unsynced record.
+    elapsed_s: u32,
+    required_s: u32,
+}
+
+impl QuietPeriod {
+    const NEW: QuietPeriod = QuietPeriod {
+        elapsed_s: MARKER_QUIET_S_MAX,
+        required_s: MARKER_QUIET_S_MIN,
+    };
+
+    #[inline]
+    fn restart(&mut self) {
+        let elapsed_s = std::mem::take(&mut self.elapsed_s);
+        if elapsed_s >= MARKER_QUIET_S_MAX {
+            self.required_s = MARKER_QUIET_S_MIN;
+        } else if elapsed_s >= self.required_s {
+            self.required_s = (2 * self.required_s).min(MARKER_QUIET_S_MAX);
+        }
+    }
+
+    /// Counts a second. Returns whether the period is over.
+    fn tick(&mut self) -> bool {
+        self.elapsed_s = self.elapsed_s.saturating_add(1);
+        self.elapsed_s >= self.required_s
+    }
 }
 
 impl ShutdownMarker {
@@ -80,8 +118,13 @@ impl ShutdownMarker {
             clean: 0,
             lost: false,
         };
-        let directory = directory.to_owned();
-        Ok((ShutdownMarker { directory, content }, found))
+        let marker = ShutdownMarker {
+            directory: directory.to_owned(),
+            content,
+            digit: None,
+            quiet: QuietPeriod::NEW,
+        };
+        Ok((marker, found))
     }
 
     /// Writes "open, during this boot": once recovery is through, all that it kept is synced, and
@@ -101,14 +144,32 @@ impl ShutdownMarker {
         self.store()
     }
 
-    /// To be called before the first record that is acknowledged ahead of the disk; cheap from
-    /// the second call on.
+    /// To be called before every record that is acknowledged without fsync. Blocks for one fsync if
+    /// `relaxed` is not set yet.
+    #[inline]
     pub(crate) fn relax(&mut self) -> io::Result<()> {
+        self.quiet.restart();
         if self.content.relaxed {
             return Ok(());
         }
-        self.content.relaxed = true;
-        self.store()
+        self.write_digit(true)?.sync_data()
+    }
+
+    /// See [`Log::report_synced`](super::Log::report_synced). Best effort: a marker that stays set is safe.
+    pub(crate) fn report_synced(&mut self) {
+        if self.quiet.tick() && self.content.relaxed && self.write_digit(false).is_ok() {
+            // A descriptor of its own, so that this sync cannot consume the error of a later `relax`.
+            let path = self.directory.join(FILE);
+            let sync = move || File::open(path)?.sync_data();
+            rt::spawn(async move { drop(rt::file::blocking(sync).await) });
+        }
+    }
+
+    fn write_digit(&mut self, relaxed: bool) -> io::Result<&File> {
+        let (file, offset) = self.digit.as_ref().expect("the marker is open");
+        self.content.relaxed = relaxed;
+        file.write_all_at(&[b'0' + u8::from(relaxed)], *offset)?;
+        Ok(file)
     }
 
     /// Writes "closed cleanly at `end`", which is above zero.
@@ -117,7 +178,7 @@ impl ShutdownMarker {
         self.store()
     }
 
-    fn store(&self) -> io::Result<()> {
+    fn store(&mut self) -> io::Result<()> {
         let partial = self.directory.join("mark.partial");
         let mut options = File::options();
         let mut file = options
@@ -132,12 +193,13 @@ impl ShutdownMarker {
             lost,
         } = &self.content;
         let (relaxed, lost) = (u8::from(*relaxed), u8::from(*lost));
-        let text =
-            format!("version 2\nboot {boot}\nrelaxed {relaxed}\nclean {clean}\nlost {lost}\n");
+        let head = format!("version 2\nboot {boot}\nrelaxed ");
+        let text = format!("{head}{relaxed}\nclean {clean}\nlost {lost}\n");
         file.write_all(text.as_bytes())?;
         file.set_len(text.len() as u64)?;
         file.sync_all()?;
         fs::rename(&partial, self.directory.join(FILE))?;
+        self.digit = Some((file, head.len() as u64));
         directory::sync(&self.directory)?;
         // Holds a block for the next change, which may come when the disk is full. Best effort.
         let _ = fs::write(partial, "\n");
@@ -192,6 +254,23 @@ fn kernel_boot_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_quiet_period_grows_while_unsynced_writes_return() {
+        let mut quiet = QuietPeriod::NEW;
+        let mut seconds_after_write = |idle_s: u32| {
+            for _ in 0..idle_s {
+                quiet.tick();
+            }
+            quiet.restart();
+            (1..).find(|_| quiet.tick()).unwrap()
+        };
+        let periods = [0; 7].map(&mut seconds_after_write);
+        assert_eq!(periods[..6], [2, 4, 8, 16, 32, 60]);
+        assert_eq!(periods[6], MARKER_QUIET_S_MIN);
+        assert_eq!(seconds_after_write(10), 4);
+        assert_eq!(seconds_after_write(60), MARKER_QUIET_S_MIN);
+    }
 
     #[test]
     fn a_mark_of_the_first_version_is_read() {

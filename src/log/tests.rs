@@ -113,6 +113,41 @@ pub(crate) async fn kill(log: Rc<dyn Log>) {
 }
 
 #[test]
+fn a_reboot_is_no_loss_once_unsynced_records_have_been_synced_for_a_while() {
+    run_test(async {
+        for backend in [Backend::Segment, Backend::Fjall] {
+            for (is_synced, writes_again, is_lost) in [
+                (true, false, false),
+                (false, false, true),
+                (true, true, true),
+            ] {
+                let directory = Scratch::new("quiet");
+                let open = |boot: &str| {
+                    let options = Options {
+                        boot_id: Some(boot.to_owned()),
+                        ..small()
+                    };
+                    open_quietly(&directory, backend, options).expect("opens")
+                };
+                let (log, _) = open("first");
+                append_all(&*log, vec![record(1, 1, b"low", false)]).await;
+                if is_synced {
+                    log.sync().await.expect("a sync");
+                }
+                (0..limits::MARKER_QUIET_S_MIN).for_each(|_| log.report_synced());
+                if writes_again {
+                    append_all(&*log, vec![record(1, 2, b"low", false)]).await;
+                }
+                kill(log).await;
+                let (log, recovery) = open("second");
+                assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
+                kill(log).await;
+            }
+        }
+    });
+}
+
+#[test]
 fn a_loss_is_told_at_every_open_until_somebody_has_kept_it() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {

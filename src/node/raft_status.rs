@@ -47,6 +47,10 @@ pub struct Degradation {
     pub is_memory_full: bool,
     /// The smallest `maxmemory` of all voters; 0: none has one.
     pub memory_limit_bytes: u64,
+    /// This node does not vote, because a machine crash may have lost entries here.
+    pub withholds_vote: bool,
+    /// There is no leader, and this node or a peer does so.
+    pub are_votes_withheld: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

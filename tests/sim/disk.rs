@@ -75,7 +75,7 @@ struct Unsynced {
 pub struct Disk {
     platter: RefCell<Content>,
     unsynced: RefCell<VecDeque<Unsynced>>,
-    /// Records below `high` were acknowledged since the last start.
+    /// The shutdown marker: records below `high` were acknowledged lately.
     owes: Cell<bool>,
     /// Acknowledged records may be lost, and no process has said that it kept that.
     lost: Cell<bool>,
@@ -463,6 +463,13 @@ impl Log for DiskLog {
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         self.0.durable(None)
+    }
+
+    /// Without the quiet period, which only makes a crash count as a loss for longer.
+    fn report_synced(&self) {
+        if self.0.disk.unsynced.borrow().is_empty() {
+            self.0.disk.owes.set(false);
+        }
     }
 
     fn lacks_room(&self) -> Option<String> {

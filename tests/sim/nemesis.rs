@@ -45,6 +45,8 @@ pub enum Fault {
     ForgottenVote,
     /// A power failure of who has acknowledged the most, and a restart before it has that again.
     ForgottenTail,
+    /// A power failure of any subset at `high`, after which only a majority returns.
+    PowerLoss,
     /// What a leader hears when another one has been elected, but not of that, while it is asked.
     LateAnswer,
     /// The disks of a majority, for good: the node that has most begins a new cluster.
@@ -98,6 +100,7 @@ pub const ALL: &[Fault] = &[
 pub const STORIES: &[Fault] = &[
     Fault::ForgottenVote,
     Fault::ForgottenTail,
+    Fault::PowerLoss,
     Fault::LateAnswer,
     Fault::LostMajority,
     Fault::BadDisk,
@@ -140,6 +143,7 @@ pub async fn rage(
             Fault::BadDisk => count(bad_disk::story(cluster, &reader).await),
             Fault::ForgottenTail => count(stories::forgotten_tail(cluster).await),
             Fault::ForgottenVote => count(stories::forgotten_vote(cluster).await),
+            Fault::PowerLoss => count(stories::power_loss(cluster).await),
             Fault::LateAnswer => count(stories::late_answer(cluster, &reader).await),
             Fault::LostMajority => count(stories::lost_majority(cluster).await),
         }

@@ -199,6 +199,17 @@ fn a_lost_tail_is_not_forgotten_by_a_second_restart() {
     }
 }
 
+/// Every other seed evicts and expires keys.
+#[test]
+fn a_majority_elects_a_leader_after_any_reboot_at_high() {
+    for seed in 0..6 {
+        let mut plan = Plan::of_three(seed, &[Fault::PowerLoss]);
+        plan.setup.is_full = seed % 2 == 0;
+        plan.length = Duration::from_secs(5);
+        expect_told(&plan);
+    }
+}
+
 /// What was acknowledged is there as long as one node has it that is not lost, and old members change nothing.
 #[test]
 fn a_majority_lost_for_good_is_recovered() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate::rt::{self, sim};
 
@@ -81,6 +81,32 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     heal_cuts(cluster);
     pause(500, 1500).await;
     told
+}
+
+/// Takes the power from any subset while one node stays away: the other two have to elect a leader.
+pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
+    if !all_are_voters(cluster) {
+        return None;
+    }
+    let away = cluster.any().clone();
+    cluster.crash(&away);
+    let rest = || { cluster.machines.iter() }.filter(|one| one.number != away.number);
+    let rebooted = 1 + sim::below(3);
+    for (_, machine) in rest().enumerate().filter(|(at, _)| rebooted >> at & 1 == 1) {
+        cluster.crash(machine);
+        come_back(cluster, machine, 500);
+    }
+    let has_quorum = |one: &Rc<Machine>| one.running().is_some_and(|it| it.state().has_quorum);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !(rest().all(has_quorum) && rest().any(|one| one.leads())) {
+        if Instant::now() > deadline {
+            cluster.alarm("a majority with complete logs elects no leader".into());
+            break;
+        }
+        pause(20, 100).await;
+    }
+    come_back(cluster, &away, 500);
+    Some(())
 }
 
 /// Holds back that an entry is on its leader's disk, and one node's answer to it, until the other

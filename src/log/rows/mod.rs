@@ -338,6 +338,14 @@ impl Log for RowLog {
         self.queue_change(Vec::new())
     }
 
+    fn report_synced(&self) {
+        let mut state = self.shared.state.borrow_mut();
+        let last = state.memory.last().map_or(0, |last| last.index);
+        if state.poison.is_none() && state.truncations_queued == 0 && state.index_synced >= last {
+            state.mark.report_synced();
+        }
+    }
+
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.sync().await?;

@@ -281,6 +281,10 @@ impl Log for SegmentLog {
         Box::pin(answered(answer))
     }
 
+    fn report_synced(&self) {
+        self.shared.state.borrow_mut().mark_synced();
+    }
+
     fn lacks_room(&self) -> Option<String> {
         self.shared.state.borrow().lacks_room.clone()
     }

@@ -525,6 +525,12 @@ impl State {
         self.mark.relax()
     }
 
+    pub(super) fn mark_synced(&mut self) {
+        if self.phase == Phase::Idle && self.poison.is_none() && !self.has_unsynced() {
+            self.mark.report_synced();
+        }
+    }
+
     pub(super) fn mark_loss_kept(&mut self) -> io::Result<()> {
         self.mark.loss_kept()
     }

@@ -5,10 +5,10 @@
 //! node asks to be admitted, again and again, until it is told that it was, or sees itself among the voters:
 //! whatever fails in between, the next attempt finishes it.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::{Rc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::LocalBoxFuture;
@@ -18,7 +18,6 @@ use crate::catalog::version;
 use crate::config::Config;
 use crate::discovery::Finder;
 use crate::error::{Fatal, Unavailable};
-use crate::log::Position;
 use crate::log::meta::Meta;
 use crate::raft::{CallError, ChangeError, Member, MemberState, Role, refuse_witnesses};
 use crate::resp::Error;
@@ -27,15 +26,12 @@ use crate::rt;
 use super::bootstrap::Promise;
 use super::cluster_id::{self, ClusterId};
 use super::group_map::GroupMap;
-use super::membership_rpc::{CHANGE, HELLO, Introduction, LOG_END, MembershipRpc, candidacy};
+use super::membership_rpc::{CHANGE, HELLO, Introduction, MembershipRpc, candidacy};
 use super::rpc::Rpc;
-use super::{membership_rpc, removal, rpc};
+use super::{membership_rpc, removal, rpc, withheld_vote};
 
 /// Key of the node's id in the meta store.
 pub const NODE_ID: &str = "node-id";
-
-/// Key of whether this node has to catch up with a leader before it votes: one byte, 1 if so.
-const BEHIND: &str = "behind";
 
 /// Key of whether this node is a witness: one byte, 1 if so.
 const WITNESS: &str = "witness";
@@ -44,10 +40,7 @@ const WITNESS: &str = "witness";
 const ID_BITS: u32 = 53;
 
 /// How often a node that is not where it wants to be asks again.
-const ASK_EVERY: Duration = Duration::from_millis(200);
-
-/// How long a node that catches up waits before it asks the leader anew how far it has to come.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// After how many tries it says in the log that it still waits, and how often from then on.
 const TELL_FIRST: u32 = 10;
@@ -117,7 +110,7 @@ pub async fn identity(meta: &Meta) -> Result<u64, Fatal> {
 /// # Errors
 /// As the disk.
 pub async fn begin_anew(meta: &Meta, node_id: u64, has_groups: bool) -> io::Result<()> {
-    meta.put(BEHIND, vec![0]).await?;
+    withheld_vote::clear(meta).await?;
     if !has_groups {
         cluster_id::replace(meta).await?;
     }
@@ -185,26 +178,6 @@ pub fn was_witness(meta: &Meta) -> bool {
     meta.get(WITNESS).is_some_and(|byte| byte == [1])
 }
 
-/// Whether this node may lack what it has acknowledged: since this start (`may_have_lost`), or
-/// since an earlier one that did not catch up either.
-///
-/// # Errors
-/// Where that cannot be kept.
-pub async fn is_behind(meta: &Meta, may_have_lost: bool, config: &Config) -> Result<bool, Fatal> {
-    let is_behind = may_have_lost || meta.get(BEHIND).is_some_and(|byte| byte == [1]);
-    let accepted = is_behind && config.votes_after_loss();
-    if may_have_lost || accepted {
-        let kept = meta.put(BEHIND, vec![u8::from(!accepted)]).await;
-        kept.map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
-    }
-    if accepted {
-        tracing::warn!(
-            "voting although acknowledged writes may be lost, because cluster-vote-after-loss is set"
-        );
-    }
-    Ok(is_behind && !accepted)
-}
-
 /// Where this node is reached: as announced, else where it listens. `None` where no port is left
 /// for its peers: it stays alone.
 ///
@@ -263,6 +236,8 @@ pub struct Cluster {
     pub preference: Preference,
     pub map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
+    /// Until when a peer counts as withholding its vote, on the steady clock.
+    pub peer_withholds_until_ms: Cell<u64>,
 }
 
 /// What a node that asks for a place says about it.
@@ -351,62 +326,6 @@ impl Cluster {
             }
             rt::sleep(ASK_EVERY).await;
         }
-    }
-
-    /// Lets a node vote that may have lost what it had acknowledged, once it has caught up with a
-    /// leader.
-    async fn vote_once_caught_up(self: Rc<Self>) {
-        tracing::warn!(
-            "the machine crashed before acknowledged writes were fsynced: this node does not vote until it has \
-             caught up with a leader, or every voter has reported its last log index"
-        );
-        let mut told = None;
-        loop {
-            if self.rpc.group.state().role == Role::Down {
-                return;
-            }
-            let longest = self.longest_log().await;
-            if let Some(end) = longest.filter(|_| longest != told) {
-                told = longest;
-                self.rpc.group.may_vote_for(end);
-            }
-            if let Some(index) = self.rpc.read_index().await {
-                let patience = Instant::now() + CAUGHT_UP_WITHIN;
-                let caught_up = self.rpc.group.wait_applied(index, patience).await.is_ok();
-                // Entries are applied before they are written, and a restart must find them.
-                let caught_up = caught_up && self.rpc.copies.sync_local(index).await.is_ok();
-                if caught_up && self.meta.put(BEHIND, vec![0]).await.is_ok() {
-                    self.rpc.group.may_vote(true);
-                    tracing::info!("caught up: this node votes again");
-                    return;
-                }
-            }
-            rt::sleep(ASK_EVERY).await;
-        }
-    }
-
-    /// Where the longest log of all voters with data ends, where every one of them answers: who has that
-    /// has all that any of them still has, and there may be no leader to catch up with. What a witness knows of
-    /// besides is lost.
-    async fn longest_log(&self) -> Option<Option<Position>> {
-        let group = &self.rpc.group;
-        let mut longest = group.log_end().filter(|_| !self.own.is_witness);
-        let voters = group.state().members.into_iter();
-        for voter in voters.filter(|one| one.is_voter && !one.member.is_witness) {
-            if voter.member.id == self.own.id {
-                continue;
-            }
-            longest = longest.max(self.log_end_of(&voter.member).await?);
-        }
-        Some(longest)
-    }
-
-    /// Where the log of another member ends; `None` where it does not answer.
-    pub(super) async fn log_end_of(&self, member: &Member) -> Option<Option<Position>> {
-        let address = member.address.parse().ok()?;
-        let request = Bytes::from_static(&[LOG_END]);
-        let answer = self.rpc.transport.call(&address, request).await.ok()?;
-        membership_rpc::position(rpc::done(&answer)?)
     }
 
     /// Whether this node is a member at its address; one that is to be a voter, a voter.

@@ -8,7 +8,7 @@
 //! | 80 to 89 | see `node/groups` | |
 //! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
 //! | 42 | see `bootstrap` | |
-//! | 9 log end | | 0, then term, leader and index of its last entry, u64 each, if it has one |
+//! | 9 log end | 1 if the caller withholds its vote | 0, then term, leader and index of its last entry, u64 each, if it has one; 1 if it withholds its vote. Older versions omit both flags. |
 //!
 //! `rpc` handles all other calls.
 
@@ -71,21 +71,29 @@ pub fn introduction(answer: &[u8]) -> Option<Introduction> {
     })
 }
 
-/// The end of a log, as an answer says it; the inner `None` is that of an empty one.
-pub fn position(bytes: &[u8]) -> Option<Option<Position>> {
-    let mut numbers = bytes.chunks_exact(8).map(|bytes| {
-        let bytes = bytes.try_into().unwrap_or_default();
-        u64::from_le_bytes(bytes)
-    });
-    match (numbers.next(), numbers.next(), numbers.next()) {
-        (None, ..) => Some(None),
-        (Some(term), Some(leader), Some(index)) => Some(Some(Position {
-            term,
-            leader,
-            index,
-        })),
-        _ => None,
-    }
+/// A node's reply to `log end`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEnd {
+    /// `None` if its log is empty.
+    pub position: Option<Position>,
+    pub withholds_vote: bool,
+}
+
+pub fn log_end(answer: &[u8]) -> Option<LogEnd> {
+    let (numbers, flag) = answer.as_chunks::<8>();
+    let position = match *numbers {
+        [] => None,
+        [term, leader, index] => Some(Position {
+            term: u64::from_le_bytes(term),
+            leader: u64::from_le_bytes(leader),
+            index: u64::from_le_bytes(index),
+        }),
+        _ => return None,
+    };
+    Some(LogEnd {
+        position,
+        withholds_vote: flag == [1],
+    })
 }
 
 /// Of who asks to be admitted: it has begun without data; it is a witness.
@@ -153,12 +161,16 @@ impl PeerHandler for MembershipRpc {
                 Box::pin(async move { Ok(answer.freeze()) })
             }
             Some(&LOG_END) => {
+                if request.get(1) == Some(&1) {
+                    cluster.note_peer_withholds();
+                }
                 let mut answer = BytesMut::from(&rpc::ok()[..]);
                 if let Some(end) = cluster.rpc.group.log_end() {
                     answer.put_u64_le(end.term);
                     answer.put_u64_le(end.leader);
                     answer.put_u64_le(end.index);
                 }
+                answer.put_u8(cluster.rpc.group.withholds_vote().into());
                 Box::pin(async move { Ok(answer.freeze()) })
             }
             Some(&BELONGS) => {

@@ -25,3 +25,4 @@ pub mod survey;
 pub mod topology;
 pub mod touches;
 pub mod view;
+pub mod withheld_vote;

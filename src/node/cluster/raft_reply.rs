@@ -2,6 +2,7 @@
 //! [`ClusterView`].
 
 use crate::metrics::Fields;
+use crate::node::raft_status::NodeStatus;
 use crate::raft::Role;
 use crate::resp::Reply;
 
@@ -15,11 +16,13 @@ pub fn leader(view: &ClusterView) -> Reply<'static> {
 }
 
 /// `RAFT STATS`: the fields of `INFO raft` without their prefix.
-pub fn stats(view: &ClusterView) -> Reply<'static> {
-    let fields = raft_fields(view).into_iter().flat_map(|(name, value)| {
-        let name = name.strip_prefix("raft_").unwrap_or(&name).to_string();
-        [text(name), text(value)]
-    });
+pub fn stats(view: &ClusterView, status: &NodeStatus) -> Reply<'static> {
+    let fields = raft_fields(view, status)
+        .into_iter()
+        .flat_map(|(name, value)| {
+            let name = name.strip_prefix("raft_").unwrap_or(&name).to_string();
+            [text(name), text(value)]
+        });
     Reply::Map(fields.collect())
 }
 
@@ -79,7 +82,7 @@ fn role_of(view: &ClusterView, member: &MemberView) -> String {
 }
 
 /// The fields of `INFO raft`.
-pub fn raft_fields(view: &ClusterView) -> Fields {
+pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
     let ids = |voters: bool| {
         let members = view.members.iter().filter(|member| member.voter == voters);
         let ids: Vec<String> = members.map(|member| member.id.to_string()).collect();
@@ -124,6 +127,7 @@ pub fn raft_fields(view: &ClusterView) -> Fields {
             "digest_mismatch",
             digest.mismatch.clone().unwrap_or_default(),
         ),
+        ("vote_withheld", flag(status.troubles.withholds_vote)),
         ("failure", view.failure.clone().unwrap_or_default()),
     ]
     .map(|(name, value)| (format!("raft_{name}"), value))

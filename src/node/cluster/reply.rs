@@ -7,6 +7,7 @@
 //! A witness has no keys, so no client is sent there: it is a master without slots in `CLUSTER NODES`, and
 //! nowhere else.
 
+use crate::node::raft_status::NodeStatus;
 use crate::resp::{Error, Reply};
 use crate::slot::SLOTS;
 
@@ -36,7 +37,13 @@ pub enum ClusterQuery {
 
 impl ClusterQuery {
     /// The answer. `now_ms` is the Unix time in ms.
-    pub fn answer(self, view: &ClusterView, topology: &Topology, now_ms: u64) -> Reply<'static> {
+    pub fn answer(
+        self,
+        view: &ClusterView,
+        topology: &Topology,
+        status: &NodeStatus,
+        now_ms: u64,
+    ) -> Reply<'static> {
         let shards = || Shard::all(view, topology);
         match self {
             ClusterQuery::Role => role(view),
@@ -59,7 +66,7 @@ impl ClusterQuery {
             ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
             ClusterQuery::RaftLeader => super::raft_reply::leader(view),
             ClusterQuery::RaftState => text(super::raft_reply::own_role(view)),
-            ClusterQuery::RaftStats => super::raft_reply::stats(view),
+            ClusterQuery::RaftStats => super::raft_reply::stats(view, status),
             ClusterQuery::RaftPeers => super::raft_reply::peers(view),
             ClusterQuery::RaftDigest => super::raft_reply::digest(view),
             ClusterQuery::RaftGroups => topology.reply(view),

@@ -104,7 +104,7 @@ fn of_abandoned() -> ClusterView {
 fn shown(query: ClusterQuery, view: &ClusterView) -> String {
     let mut out = Vec::new();
     encode(
-        &query.answer(view, &Topology::default(), NOW_MS),
+        &query.answer(view, &Topology::default(), &Default::default(), NOW_MS),
         Protocol::Resp3,
         &mut out,
     );
@@ -164,9 +164,12 @@ fn all_slots_lie_at_the_leader() {
 #[test]
 fn nodes_are_lines_of_redis_cluster() {
     let lines = |view: &ClusterView| {
-        let Reply::Verbatim(text) =
-            ClusterQuery::ClusterNodes.answer(view, &Topology::default(), NOW_MS)
-        else {
+        let Reply::Verbatim(text) = ClusterQuery::ClusterNodes.answer(
+            view,
+            &Topology::default(),
+            &Default::default(),
+            NOW_MS,
+        ) else {
             panic!("no text");
         };
         let lines = text.lines().map(|line| line.replace(&"0".repeat(37), ""));
@@ -303,7 +306,7 @@ fn raft_tells_what_is_known() {
 
 #[test]
 fn info_shows_raft() {
-    let fields = raft_fields(&of_leader());
+    let fields = raft_fields(&of_leader(), &Default::default());
     let value = |name: &str| {
         let found = fields.iter().find(|(field, _)| field == name);
         found.map(|(_, value)| value.as_str()).unwrap_or("missing")
@@ -334,7 +337,7 @@ fn info_shows_raft() {
     let stats = shown(ClusterQuery::RaftStats, &of_leader());
     let begin = format!("%{} $7 node_id $1 1 ", fields.len());
     assert!(stats.starts_with(&begin), "{stats}");
-    let orphan = raft_fields(&of_orphan());
+    let orphan = raft_fields(&of_orphan(), &Default::default());
     assert!(orphan.contains(&("raft_leader_id".to_string(), "-1".to_string())));
 }
 

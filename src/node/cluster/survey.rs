@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::address::NodeAddress;
-use crate::log::Position;
 use crate::raft::{CallError, Member, Transport};
 use crate::rt::{self, net};
 
+pub use super::membership_rpc::LogEnd;
 use super::membership_rpc::{HELLO, LOG_END};
 use super::{membership_rpc, rpc};
 
@@ -16,14 +16,11 @@ use super::{membership_rpc, rpc};
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Where a member's log ends; `None` where it is empty.
+/// Where a member's log ends, and whether it votes.
 ///
 /// # Errors
 /// Why it counts as gone: nobody answers there, or another node does.
-pub async fn log_end_of(
-    transport: &Transport,
-    member: &Member,
-) -> Result<Option<Position>, String> {
+pub async fn log_end_of(transport: &Transport, member: &Member) -> Result<LogEnd, String> {
     let address: NodeAddress = member.address.parse()?;
     let begun = Instant::now();
     loop {
@@ -44,7 +41,7 @@ async fn ask(
     transport: &Transport,
     id: u64,
     address: &NodeAddress,
-) -> Result<Result<Option<Position>, String>, CallError> {
+) -> Result<Result<LogEnd, String>, CallError> {
     let garbled = || CallError::Refused("unexpected reply".to_string());
     let hello = transport
         .call(address, Bytes::from_static(&[HELLO]))
@@ -57,6 +54,6 @@ async fn ask(
     }
     let end = transport.call(address, Bytes::from_static(&[LOG_END]));
     let end = end.await?;
-    let end = rpc::done(&end).and_then(membership_rpc::position);
+    let end = rpc::done(&end).and_then(membership_rpc::log_end);
     end.map(Ok).ok_or_else(garbled)
 }

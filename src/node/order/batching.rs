@@ -168,6 +168,7 @@ impl State {
             self.counts.taken += 1;
         }
         sync |= self.queue.write(&run, node, &mut writer).0;
+        sync |= parts == 0 && self.syncs_internal(self.turned_ms);
         if let Some(slice) = digest {
             let name = BatchName {
                 node: entry::DIGEST_NODE,

@@ -25,7 +25,7 @@ use futures::channel::oneshot;
 
 use crate::clock;
 use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_AGAIN_MS};
+use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_AGAIN_MS, UNSYNCED_GRACE_MS};
 use crate::node::raft_status::Authority;
 
 use super::entry::{BatchName, EntryWriter};
@@ -186,6 +186,9 @@ impl Sequencer {
 
 impl State {
     pub fn submit_foreign(&mut self, foreign: Foreign) {
+        if !foreign.sync {
+            self.unsynced_until_ms = self.turned_ms + UNSYNCED_GRACE_MS;
+        }
         self.foreign.push_back(foreign);
         self.fresh = true;
     }

@@ -35,7 +35,7 @@ use crate::command::partition::{ACQUIRE, RELEASE};
 use crate::command::{Rng, mutation};
 use crate::error::Unavailable;
 use crate::keyspace::OrderSlice;
-use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS};
+use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS, UNSYNCED_GRACE_MS};
 use crate::log::Position;
 use crate::lua;
 use crate::node::raft_status::{Authority, Proposer, RaftStatus};
@@ -127,6 +127,10 @@ pub struct State {
     pub room: Eviction,
     /// Why this node cannot serve what needs its log or its state to be up to date.
     pub trouble: Option<Unavailable>,
+    /// No leader can be elected, because a voter withholds its vote after a machine crash.
+    pub(super) are_votes_withheld: bool,
+    /// Until then, entries without a client's write are not synced.
+    pub(super) unsynced_until_ms: u64,
     /// Batches sent to a leader; batches of other nodes that were proposed.
     pub counts: RelayCounts,
 }
@@ -304,9 +308,9 @@ impl Sequencer {
     }
 
     /// Answers what has waited for too long, or in vain: `trouble` says why. About ten times a second.
-    pub fn give_up(&self, trouble: Option<Unavailable>) {
+    pub fn give_up(&self, trouble: Option<Unavailable>, are_votes_withheld: bool) {
         let mut state = self.state.borrow_mut();
-        state.trouble = trouble;
+        (state.trouble, state.are_votes_withheld) = (trouble, are_votes_withheld);
         let now_ms = clock::steady_ms();
         state.excuse_scripts(lua::is_busy(), now_ms);
         state.give_up(now_ms);
@@ -393,6 +397,8 @@ impl State {
             written_index: 0,
             room: Eviction::default(),
             trouble: None,
+            are_votes_withheld: false,
+            unsynced_until_ms: 0,
             counts: RelayCounts::default(),
         }
     }
@@ -411,7 +417,7 @@ impl State {
         self.next_number
     }
 
-    pub fn submit(&mut self, submission: Submission, now_ms: u64) {
+    pub fn submit(&mut self, mut submission: Submission, now_ms: u64) {
         if submission.at_once {
             return self.deliver(None, Bytes::new(), vec![reads_part(submission.local)]);
         }
@@ -424,6 +430,13 @@ impl State {
         } else {
             Way::Waiting
         };
+        if !submission.sync && !submission.commands.is_empty() {
+            match submission.is_internal() {
+                true => submission.sync = self.syncs_internal(now_ms),
+                false => self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS,
+            }
+            submission.local.sync = submission.sync;
+        }
         self.queue.push(Batch {
             number,
             data: Data::Commands(submission.commands),
@@ -434,6 +447,12 @@ impl State {
             way,
         });
         self.fresh = true;
+    }
+
+    /// Whether an entry without a client's write is synced. If it were not, a machine crash could lose it after
+    /// another node has applied it, and the node could not vote after its reboot.
+    pub(super) fn syncs_internal(&self, now_ms: u64) -> bool {
+        now_ms >= self.unsynced_until_ms
     }
 
     pub fn look(&mut self, standing: RaftStatus) {

@@ -7,13 +7,13 @@ use futures::channel::oneshot;
 
 use crate::command::{by_name, mutation};
 use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX};
+use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, UNSYNCED_GRACE_MS};
 use crate::log::Position;
-use crate::node::order::submission::Submission;
+use crate::node::order::submission::{Submission, nobodys};
 use crate::node::raft_status::{Authority, Proposer, RaftStatus};
 use crate::resp::Protocol;
 use crate::rt::{Doorbell, Parker};
-use crate::shard::{Caller, Local};
+use crate::shard::{Caller, Local, NOBODY};
 
 use super::entry::{self, BatchName, HEAD_BYTES};
 use super::forward::{Foreign, ForeignAnswer, Forwarded};
@@ -429,4 +429,32 @@ fn a_leader_serves_for_a_node_without_room() {
     for cut in 0..call.request.len() {
         assert!(leader.take_guests(call.request.slice(..cut)).is_none());
     }
+}
+
+#[test]
+fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_high() {
+    let write = |client| {
+        let mut submission = batch(0);
+        submission.local.callers.push(Caller {
+            client,
+            ..nobodys(0)
+        });
+        submission
+    };
+    let mut state = State::unpipelined(7);
+    // `None` stands for a digest.
+    let mut is_synced = |client: Option<u64>, now_ms| {
+        state.queue = Default::default();
+        state.turned_ms = now_ms;
+        match client {
+            Some(client) => state.submit(write(client), now_ms),
+            None => state.digest_due = crate::keyspace::OrderSlice::of_code(1),
+        }
+        state.form_entry(0).unwrap().1
+    };
+    assert!(is_synced(Some(NOBODY), 1) && is_synced(None, 1));
+    assert!(!is_synced(Some(5), 10));
+    let end_ms = 10 + UNSYNCED_GRACE_MS;
+    assert!(!is_synced(Some(NOBODY), end_ms - 1) && !is_synced(None, end_ms - 1));
+    assert!(is_synced(Some(NOBODY), end_ms) && is_synced(None, end_ms));
 }

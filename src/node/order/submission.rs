@@ -28,6 +28,12 @@ impl Submission {
         }
     }
 
+    /// Whether all its writes are the node's own, such as expiry.
+    pub fn is_internal(&self) -> bool {
+        let mut callers = self.local.callers.iter();
+        callers.all(|caller| caller.read || caller.client == NOBODY)
+    }
+
     /// Bytes that it holds.
     pub fn bytes(&self) -> usize {
         self.commands.len() + self.local.reads.len()

@@ -87,11 +87,15 @@ impl State {
             };
             since_ms + patience_ms + large_ms < now_ms
         };
+        let no_leader = match self.are_votes_withheld {
+            true => Unavailable::VotesWithheld,
+            false => Unavailable::NoLeader,
+        };
         let (outgoing, trouble) = (&mut self.outgoing, &self.trouble);
         self.queue.expire(is_due, |batch| {
             let has_done_nothing = batch.is_here() || batch.commands().is_empty();
             let why = match has_done_nothing {
-                true => trouble.clone().unwrap_or(Unavailable::NoLeader),
+                true => trouble.clone().unwrap_or_else(|| no_leader.clone()),
                 false => Unavailable::Uncertain,
             };
             // Behind deliveries that take their time it would be late.

@@ -33,6 +33,8 @@ pub struct Condition {
     is_behind: Rc<Cell<bool>>,
     /// Its disk was full or stalled at the last check.
     is_disk_degraded: Cell<bool>,
+    /// [`Cluster::are_votes_withheld`] at the last tick.
+    pub(super) are_votes_withheld: Cell<bool>,
     /// The lead is being left to another node.
     is_leaving: Rc<Cell<bool>>,
     /// The first read index since the start, until it is taken: entries up to it are replayed.

@@ -190,7 +190,10 @@ impl Raft {
             false => log_bytes_max,
         });
         self.look_at_room();
-        self.sequencer.give_up(self.trouble());
+        let are_votes_withheld =
+            { self.cluster.as_ref() }.is_some_and(|one| one.are_votes_withheld());
+        self.condition.are_votes_withheld.set(are_votes_withheld);
+        self.sequencer.give_up(self.trouble(), are_votes_withheld);
         self.log.keep_recent(self.recent_log_bytes());
         self.watch_digests();
         self.copies.look_at_voters(self.sequencer.standing().0);
@@ -237,6 +240,8 @@ impl Raft {
             voters_missing,
             is_memory_full,
             memory_limit_bytes: self.memory.limit().0,
+            withholds_vote: self.group.withholds_vote(),
+            are_votes_withheld: self.condition.are_votes_withheld.get(),
         };
         stand.follow(standing, fresh_ms, troubles, |leader| {
             let address = self.group.address_of(leader)?;
@@ -317,6 +322,7 @@ impl Raft {
                     tracing::error!("log fsync failed: {error}");
                     return;
                 }
+                log.report_synced();
             }
         });
     }

@@ -18,12 +18,13 @@ use crate::catalog;
 use crate::checkpoint::Store;
 use crate::clock;
 use crate::config::Config;
-use crate::error::Fatal;
+use crate::error::{Fatal, WITHHELD_VOTE};
 use crate::log::Position;
 use crate::log::directory::DirectoryLock;
 use crate::log::meta::Meta;
 use crate::node::cluster::membership::{self, draw_id};
-use crate::node::cluster::survey;
+use crate::node::cluster::survey::{self, LogEnd};
+use crate::node::cluster::withheld_vote;
 use crate::node::groups::stored_map;
 use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, SurvivorState};
@@ -81,9 +82,9 @@ fn nothing_here(config: &Config) -> Fatal {
 /// # Errors
 /// As there.
 pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Result<String, Fatal> {
-    let Kept {
-        log, meta, store, ..
-    } = kept;
+    let (log, meta, store) = (kept.log, kept.meta, kept.store);
+    let withholds_vote =
+        (kept.may_have_lost || withheld_vote::is_stored(&meta)) && !config.votes_after_loss();
     check_remembered(&meta, &*log, &store, config.dir())?;
     if membership::was_witness(&meta) {
         let why = "cannot recover a cluster from a witness, which stores no data: use a data node";
@@ -112,7 +113,7 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
         zone: config.zone(),
         is_witness: false,
     };
-    let found = Found::ask(config, own, &remains, end).await?;
+    let found = Found::ask(config, own, &remains, end, withholds_vote).await?;
     found.refuse()?;
     if !is_confirmed {
         log.close().await.map_err(failed)?;
@@ -152,9 +153,11 @@ struct Found {
     /// When the last entry was made that the log has; `None` where a checkpoint covers all.
     written_ms: Option<u64>,
     /// The other voters, with the ends of their logs, or why they count as gone.
-    others: Vec<(Member, Result<Option<Position>, String>)>,
-    /// Those that are there can elect a leader.
+    others: Vec<(Member, Result<LogEnd, String>)>,
+    /// Those that are there are a quorum.
     has_quorum: bool,
+    /// Those of them that withhold their votes, if the rest is no quorum.
+    withholding: Vec<String>,
 }
 
 impl Found {
@@ -163,6 +166,7 @@ impl Found {
         own: Member,
         remains: &SurvivorState,
         end: Position,
+        withholds_vote: bool,
     ) -> Result<Found, Fatal> {
         let mut others = remains.voters();
         others.retain(|voter| voter.id != own.id && voter.address != own.address);
@@ -176,9 +180,20 @@ impl Found {
         let there = others.iter().filter(|(_, answer)| answer.is_ok());
         let mut there: BTreeSet<u64> = there.map(|(member, _)| member.id).collect();
         there.insert(own.id);
+        let withholding = others
+            .iter()
+            .filter_map(|(member, answer)| answer.as_ref().ok()?.withholds_vote.then_some(member));
+        let mut withholding: Vec<_> = withholding.chain(withholds_vote.then_some(&own)).collect();
+        let mut voting = there.clone();
+        voting.retain(|id| withholding.iter().all(|member| member.id != *id));
+        let is_data_missing =
+            { others.iter() }.any(|(member, answer)| !member.is_witness && answer.is_err());
+        withholding.retain(|_| is_data_missing && !remains.is_quorum(&voting));
+        let withholding = withholding.iter().map(|one| one.address.clone()).collect();
         let payload = remains.last_payload.as_ref();
         let mut found = Found {
             has_quorum: remains.is_quorum(&there),
+            withholding,
             own,
             end,
             written_ms: payload.map(|payload| entry::stamps(payload).0),
@@ -193,7 +208,9 @@ impl Found {
         let end_of = |is_witness: bool| {
             let there = self.others.iter();
             let there = there.filter(move |(member, _)| member.is_witness == is_witness);
-            there.filter_map(|(_, answer)| answer.clone().ok()?).max()
+            there
+                .filter_map(|(_, answer)| answer.as_ref().ok()?.position)
+                .max()
         };
         end_of(true).filter(|end| Some(*end) > end_of(false).max(Some(self.end)))
     }
@@ -205,14 +222,24 @@ impl Found {
                 "{self}\n\nThis node is already a single-node cluster: start it normally."
             )));
         }
+        if self.has_quorum && !self.withholding.is_empty() {
+            return Err(Fatal::Setup(format!(
+                "{self}\n\nTogether with this node they form a quorum, but they elect no leader: {WITHHELD_VOTE}. \
+                 The rebooted nodes are {}. Nothing was changed.",
+                self.withholding.join(", ")
+            )));
+        }
         if self.has_quorum {
             return Err(Fatal::Setup(format!(
                 "{self}\n\nTogether with this node they form a quorum: start it normally, and they elect a \
                  leader. Nothing was changed."
             )));
         }
-        let has_more = |(member, answer): &&(Member, Result<Option<Position>, String>)| {
-            !member.is_witness && answer.as_ref().is_ok_and(|other| *other > Some(self.end))
+        let has_more = |(member, answer): &&(Member, Result<LogEnd, String>)| {
+            !member.is_witness
+                && answer
+                    .as_ref()
+                    .is_ok_and(|other| other.position > Some(self.end))
         };
         match self.others.iter().find(has_more) {
             None => Ok(()),
@@ -239,7 +266,7 @@ impl std::fmt::Display for Found {
         for (other, answer) in &self.others {
             let kind = if other.is_witness { "witness" } else { "voter" };
             write!(f, "\n{}, a {kind}, ", other.address)?;
-            match answer {
+            match answer.as_ref().map(|end| end.position) {
                 Ok(Some(Position { term, index, .. })) => {
                     write!(
                         f,

@@ -1,9 +1,11 @@
 //! What the Raft core tells people in the log, as it looks around.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use crate::clock;
 use crate::config::Config;
+use crate::error::WITHHELD_VOTE;
+use crate::limits::WITHHELD_VOTE_WARN_MS;
 use crate::node::cluster::event_log::{EventLog, Look};
 use crate::raft::Role;
 
@@ -14,6 +16,8 @@ use super::stall_detector::StallDetector;
 pub struct Reports {
     event_log: RefCell<EventLog>,
     stall_detector: RefCell<StallDetector>,
+    /// While withheld votes block an election: when to log that, or `u64::MAX` once it is logged.
+    withheld_warning_ms: Cell<Option<u64>>,
 }
 
 impl Reports {
@@ -22,6 +26,7 @@ impl Reports {
         Reports {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
             stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
+            withheld_warning_ms: Cell::new(None),
         }
     }
 }
@@ -53,6 +58,20 @@ impl Raft {
                 true => tracing::warn!("{}", line.text),
                 false => tracing::info!("{}", line.text),
             }
+        }
+        self.report_withheld_votes(now_ms);
+    }
+
+    fn report_withheld_votes(&self, now_ms: u64) {
+        let due = &self.reports.withheld_warning_ms;
+        match due.get() {
+            _ if !self.condition.are_votes_withheld.get() => due.set(None),
+            None => due.set(Some(now_ms + WITHHELD_VOTE_WARN_MS)),
+            Some(due_ms) if now_ms >= due_ms => {
+                due.set(Some(u64::MAX));
+                tracing::warn!("no leader can be elected: {WITHHELD_VOTE}");
+            }
+            Some(_) => {}
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::{self, Beginning, Cluster, Preference};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::touches::Touches;
+use crate::node::cluster::withheld_vote;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
@@ -187,7 +188,7 @@ pub async fn start_raft_on(
     let is_new = log.last().is_none() && log.purged().is_none() && store.newest().is_none();
     let beginning = Beginning::of(config);
     membership::check_kind(&meta, config, is_new.then_some(&beginning)).await?;
-    let is_behind = membership::is_behind(&meta, kept.may_have_lost, config).await?;
+    let is_behind = withheld_vote::at_start(&meta, kept.may_have_lost, config).await?;
     keep_no_longer(&*log)?;
     let own = membership::own_member(&meta, config, address.as_ref()).await?;
     let sequencer = Rc::new(Sequencer::new(own.id, parker.clone()));
@@ -232,6 +233,7 @@ pub async fn start_raft_on(
             preference: Preference::of(config),
             map: state_machine.map.clone(),
             partitioner: OnceCell::new(),
+            peer_withholds_until_ms: Cell::new(0),
         });
         cluster.clone().enter(beginning, is_behind);
         cluster

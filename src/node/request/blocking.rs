@@ -129,7 +129,10 @@ impl Engine {
     ) {
         let again = matches!(
             why,
-            Unavailable::NoLeader | Unavailable::NotLeader { .. } | Unavailable::Busy(_)
+            Unavailable::NoLeader
+                | Unavailable::VotesWithheld
+                | Unavailable::NotLeader { .. }
+                | Unavailable::Busy(_)
         );
         let error = (!again).then(|| Error::new(why.to_string()));
         self.with_waiters(clients, |shard, link| {

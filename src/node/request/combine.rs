@@ -145,7 +145,7 @@ impl Engine {
             },
             Purpose::Cluster(query) => match answers.first() {
                 Some(Answer::Cluster(view, topology)) => {
-                    query.answer(view, topology, clock::now_ms())
+                    query.answer(view, topology, &self.stand, clock::now_ms())
                 }
                 _ => Reply::Null,
             },
@@ -180,7 +180,7 @@ impl Engine {
             Some(source) if source.is_followed() && view.is_leader() => {
                 replica_role(source, report.following.as_ref())
             }
-            _ => ClusterQuery::Role.answer(view, &report.topology, clock::now_ms()),
+            _ => ClusterQuery::Role.answer(view, &report.topology, &self.stand, clock::now_ms()),
         })
     }
 
@@ -231,7 +231,7 @@ impl Engine {
                 put_replicas(&mut snapshot.replication, &report.replicas);
                 let following = report.following.as_ref();
                 self.put_source(&mut snapshot.replication, view.is_leader(), following);
-                snapshot.raft = raft_fields(view);
+                snapshot.raft = raft_fields(view, &self.stand);
                 snapshot.cluster = report.topology.fields(view);
                 snapshot.cluster.extend(self.out.partition.usage.fields());
                 snapshot.persistence = persistence.clone();

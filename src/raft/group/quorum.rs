@@ -132,6 +132,18 @@ impl Group {
         }));
     }
 
+    /// Whether this node is a voter that votes for no candidate, see [`may_vote`](Group::may_vote).
+    pub fn withholds_vote(&self) -> bool {
+        let state = &self.vote_state;
+        if state.may_vote.get() || state.vote_floor.get().is_some() || self.is_sole_voter() {
+            return false;
+        }
+        let server = self.raft.server_metrics();
+        let server = server.borrow_watched();
+        let mut voters = server.membership_config.voter_ids();
+        voters.any(|voter| voter == server.id)
+    }
+
     /// Where this node's log ends.
     pub fn log_end(&self) -> Option<Position> {
         let data = self.raft.data_metrics();

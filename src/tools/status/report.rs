@@ -1,5 +1,7 @@
 //! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
 
+use crate::error::WITHHELD_VOTE;
+
 use super::groups::Group;
 use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
 
@@ -185,6 +187,12 @@ fn faults(answer: &Answer) -> Vec<String> {
     if answer.info.text("rdb_last_bgsave_status") == "err" {
         faults.push("checkpoint failed".into());
     }
+    if answer.info.text("raft_vote_withheld") == "1" {
+        faults.push(match answer.info.text("raft_has_quorum") {
+            "1" => "does not vote until it has caught up after a machine crash".into(),
+            _ => format!("does not vote: {WITHHELD_VOTE}"),
+        });
+    }
     faults
 }
 
@@ -269,6 +277,7 @@ mod tests {
             (2, "raft_digest_mismatch:at 5", Health::Degraded),
             (2, "rdb_last_bgsave_status:err", Health::Degraded),
             (2, "backup_trouble:denied", Health::Degraded),
+            (2, "raft_vote_withheld:1", Health::Degraded),
         ] {
             let report = report(vec![node(id, field), node(3 - id, "")], 10);
             assert_eq!((report.health, report.problems.len()), (health, 1));

@@ -10,6 +10,7 @@
 //! - `minority`: what is left of a cluster without a quorum, and who is refused.
 //! - `log_lines`: what an operator reads of all this.
 //! - `recover`: what an operator does when nodes are lost for good.
+//! - `reboots`: who votes after a machine crash.
 //! - `faults`: histories under everything that goes wrong, checked.
 //! - `upgrade`: to the next release, node by node.
 //! - `busy`: a node that has much to do is not lost, nor are the others to it.
@@ -49,6 +50,7 @@ mod messages;
 mod minority;
 mod nemesis;
 mod queues;
+mod reboots;
 mod recover;
 mod registers;
 mod script_messages;

@@ -278,6 +278,14 @@ impl Cluster {
         self.take(node).kill();
     }
 
+    /// Kills a node, and has its next start find that the machine has rebooted. No byte is lost.
+    pub fn reboot(&mut self, node: usize) {
+        self.kill(node);
+        let path = self.directory(node).join("log/mark");
+        let mark = std::fs::read_to_string(&path).expect("the shutdown marker");
+        std::fs::write(path, mark.replace("\nboot ", "\nboot earlier-")).expect("a write");
+    }
+
     /// Stops a node as a service manager does.
     pub fn stop(&mut self, node: usize) -> String {
         self.take(node).stop()

@@ -1,0 +1,18 @@
+//! Crashes, restarts and clocks.
+
+/// Seconds without an unsynced record after which the shutdown marker is cleared, so that the node votes at once
+/// after a machine crash. It doubles from the minimum while such records return within the maximum.
+pub const MARKER_QUIET_S_MIN: u32 = 2;
+pub const MARKER_QUIET_S_MAX: u32 = 60;
+
+/// For how long after a client's write at `low` or `medium` the node's own entries are not synced either, in ms.
+/// Such clients would otherwise wait behind the fsyncs of expiry, eviction and digests.
+pub const UNSYNCED_GRACE_MS: u64 = 500;
+
+/// For how long a peer counts as withholding its vote after it said so, in ms. It says so again after each round
+/// of questions, which may wait for a connection timeout.
+pub const WITHHELD_VOTE_VALID_MS: u64 = 10_000;
+
+/// How long withheld votes must block an election before that is logged, in ms. After most reboots a leader or
+/// the other voters answer sooner.
+pub const WITHHELD_VOTE_WARN_MS: u64 = 3000;

@@ -1,0 +1,106 @@
+//! Elections after machines have crashed. The simulator also loses their unsynced entries.
+
+use std::process::Command;
+
+use crate::kit::{Cluster, Value, bulk, eventually, ok, program};
+
+const SETTING: &str = "cluster-vote-after-loss";
+
+fn is_marked(cluster: &Cluster, node: usize) -> bool {
+    let mark = std::fs::read_to_string(cluster.directory(node).join("log/mark"));
+    mark.unwrap().contains("relaxed 1")
+}
+
+fn await_value(cluster: &Cluster, node: usize) {
+    eventually("the cluster serves", || {
+        cluster.ask(node, "GET k") == Some(bulk("v"))
+    });
+}
+
+#[test]
+fn a_majority_serves_after_a_power_loss_at_high() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.begin(3);
+    let mut follower = cluster.connect(cluster.follower());
+    // Every kind of entry that no client asks for: expiry, a cached script, a digest.
+    assert_eq!(follower.ask("SET k v"), ok());
+    assert_eq!(follower.ask("SET brief v PX 1"), ok());
+    assert_eq!(follower.ask("EVAL_RO return(1) 0"), Value::Integer(1));
+    eventually("expiry and a digest are logged", || {
+        let leader = cluster.leader();
+        cluster.info(leader, "stats", "expired_keys") == "1"
+            && cluster.number(leader, "raft_digest_agreed_index") > 0
+    });
+    assert!(!(0..3).any(|node| is_marked(&cluster, node)));
+    (0..3).for_each(|node| cluster.reboot(node));
+    (0..2).for_each(|node| cluster.start(node, &[]));
+    await_value(&cluster, 0);
+}
+
+#[test]
+fn a_rebooted_leader_votes_once_its_weak_writes_are_old() {
+    for backend in ["segment", "fjall"] {
+        let mut cluster = Cluster::of_three(&["--log-backend", backend]);
+        let (leader, away) = (cluster.leader(), cluster.follower());
+        cluster.stop(away);
+        let reply = cluster.ask(leader, "WITH DURABILITY low SET k v");
+        assert_eq!(reply, Some(ok()));
+        eventually("the marker is cleared", || !is_marked(&cluster, leader));
+        cluster.reboot(leader);
+        cluster.start(leader, &[]);
+        await_value(&cluster, leader);
+    }
+}
+
+#[test]
+fn a_possible_loss_is_named_with_its_remedy_everywhere() {
+    let mut cluster = Cluster::of_three(&["--durability", "low"]);
+    let (leader, away) = (cluster.leader(), cluster.follower());
+    let other = 3 - leader - away;
+    cluster.stop(away);
+    // The marker stays set for two seconds, which a loaded machine may need for the kill.
+    while cluster.is_running(leader) {
+        assert_eq!(cluster.ask(cluster.leader(), "SET k v"), Some(ok()));
+        cluster.pause(leader);
+        match is_marked(&cluster, leader) {
+            true => cluster.reboot(leader),
+            false => cluster.resume(leader),
+        }
+    }
+    cluster.start(leader, &[]);
+    std::thread::scope(|scope| {
+        for node in [leader, other] {
+            let cluster = &cluster;
+            scope.spawn(move || {
+                eventually("the error names the setting", || {
+                    let reply = cluster.ask(node, "GET k");
+                    matches!(reply, Some(Value::Error(text)) if text.contains(SETTING))
+                });
+                eventually("the log names the cause", || {
+                    cluster.said(node).contains("no leader can be elected")
+                });
+            });
+        }
+    });
+    let mut status = Command::new(program());
+    status.args(["status", &cluster.address(other)]);
+    cluster.beside(other, &mut status);
+    let status = status.output().unwrap();
+    let text = String::from_utf8_lossy(&status.stdout);
+    let cause = format!("{}: does not vote", cluster.address(leader));
+    assert!(text.contains(&cause) && text.contains(SETTING), "{text}");
+    assert_eq!(status.status.code(), Some(4));
+
+    cluster.stop(other);
+    let dry_run = cluster.run_to_end(other, &["--cluster-recover"]).output;
+    let rebooted = format!("The rebooted nodes are {}.", cluster.address(leader));
+    assert!(
+        dry_run.contains(SETTING) && dry_run.contains(&rebooted),
+        "{dry_run}"
+    );
+
+    cluster.start(other, &[]);
+    cluster.stop(leader);
+    cluster.start(leader, &["--cluster-vote-after-loss", "yes"]);
+    await_value(&cluster, other);
+}
