@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} detected that replicas hold different data"
 
+      - alert: QuorateClockSkew
+        expr: abs(quorate_raft_clock_skew_seconds) >= 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the leader's by {{ $value }} s"
+
       - alert: QuorateDiskSpaceLow
         expr: quorate_disk_available_bytes / quorate_disk_size_bytes < 0.15
         for: 5m

@@ -22,6 +22,15 @@ pub fn written(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
+/// A follower's clock skew, for people. `skew_ms` is positive if it is ahead.
+pub fn describe_skew(skew_ms: i64) -> String {
+    let side = if skew_ms > 0 { "ahead of" } else { "behind" };
+    let seconds = skew_ms.unsigned_abs() as f64 / 1000.0;
+    format!(
+        "this node's clock is {seconds:.1} s {side} the leader's, so a failover would shift every expiry by that much"
+    )
+}
+
 /// Milliseconds on a clock that is never set: for how long something takes, or has waited. Begins
 /// anywhere, so it means nothing to another machine.
 pub fn steady_ms() -> u64 {

@@ -16,3 +16,12 @@ pub const WITHHELD_VOTE_VALID_MS: u64 = 10_000;
 /// How long withheld votes must block an election before that is logged, in ms. After most reboots a leader or
 /// the other voters answer sooner.
 pub const WITHHELD_VOTE_WARN_MS: u64 = 3000;
+
+/// How often an idle follower reads the leader's clock, in ms.
+pub const CLOCK_POLL_MS: u64 = 1000;
+
+/// A smaller skew counts as none, in ms: it is within the error of the measurement.
+pub const CLOCK_SKEW_MS_MIN: u64 = 20;
+
+/// From this skew on, the log and `status` report it, in ms. `packaging/alerts.yml` has the same threshold.
+pub const CLOCK_SKEW_WARN_MS: u64 = 1000;

@@ -84,6 +84,7 @@ const RAFT: &[Plain] = &[
     ("proposals_failed_total", COUNTER, "Proposals that were rejected or whose outcome is unknown.", |one| number(&one.raft, "raft_proposals_failed")),
     ("term", GAUGE, "Current Raft term.", |one| number(&one.raft, "raft_term")),
     ("digest_alarm", GAUGE, "Whether replica divergence was detected.", |one| number(&one.raft, "raft_digest_alarm")),
+    ("clock_skew_seconds", GAUGE, "How far this node's clock is ahead of the leader's.", |one| number(&one.raft, "raft_clock_skew_ms") / 1000.0),
     ("snapshots_sent_total", COUNTER, "Checkpoints sent to other members.", |one| number(&one.raft, "raft_snapshots_sent")),
 ];
 

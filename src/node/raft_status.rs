@@ -38,7 +38,7 @@ pub struct NodeStatus {
     pub leader: Option<Arc<str>>,
 }
 
-/// Why some commands are refused.
+/// What is wrong on a node, and may refuse some commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Degradation {
     /// On the leader: a voter cannot be reached.
@@ -47,6 +47,8 @@ pub struct Degradation {
     pub is_memory_full: bool,
     /// The smallest `maxmemory` of all voters; 0: none has one.
     pub memory_limit_bytes: u64,
+    /// By how much this node's wall clock is ahead of the leader's.
+    pub clock_skew_ms: i64,
     /// This node does not vote, because a machine crash may have lost entries here.
     pub withholds_vote: bool,
     /// There is no leader, and this node or a peer does so.

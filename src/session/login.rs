@@ -13,7 +13,7 @@ pub struct Login {
     is_own: bool,
     /// It has given a password, or needed none when it came.
     is_known: bool,
-    /// Since when it is its user, Unix ms.
+    /// Since when it is its user, Unix ms on the leader's clock.
     since_ms: u64,
     /// `None` before its first request.
     user: Option<Arc<User>>,

@@ -127,6 +127,7 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
             "digest_mismatch",
             digest.mismatch.clone().unwrap_or_default(),
         ),
+        ("clock_skew_ms", status.troubles.clock_skew_ms.to_string()),
         ("vote_withheld", flag(status.troubles.withholds_vote)),
         ("failure", view.failure.clone().unwrap_or_default()),
     ]

@@ -3,7 +3,7 @@
 //! | first byte of a call | then | answer |
 //! |---|---|---|
 //! | 1 forward | term u64, 1 to be synced or 3 by every voter, batches laid out as an entry | 0 done |
-//! | 2 read index | the caller's leader: term u64, leader u64; older versions omit it | 0, index u64 |
+//! | 2 read index | the caller's leader: term u64, leader u64, if it knows one; then 1 for the time. Older versions omit either. | 0, index u64, the leader's Unix ms u64 if asked for |
 //! | 3 to 5, 9 | membership, see `membership_rpc` | |
 //! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, points: index u64, slice u64, digest |
 //! | 7 acks | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
@@ -27,9 +27,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
@@ -43,6 +43,7 @@ use crate::node::order::entry;
 use crate::node::order::forward::{Foreign, ForeignAnswer, Forward, Forwarded};
 use crate::node::order::proxy::{ProxyCall, ProxyEnd};
 use crate::node::order::sequencer::Sequencer;
+use crate::node::raft_status::Authority;
 use crate::pubsub::{AFTER_SCRIPT, AUDIENCE, GAP, PUBLISHED, Relay};
 use crate::raft::answer::{DONE, TEXT};
 pub use crate::raft::answer::{done, ok, text, text_of};
@@ -69,6 +70,9 @@ const NO_REPLICAS: u8 = 4;
 /// Of a forward call: its batches are to be on disk; on every voter's.
 const SYNC: u8 = 1;
 const ALL: u8 = 2;
+
+/// Of a read index call: the caller can read the leader's time after the index.
+const WITH_TIME: u8 = 1;
 
 /// How long an answer about digests is waited for: the next question comes a second later.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -234,11 +238,45 @@ impl Rpc {
             request.put_u64_le(allegiance.term);
             request.put_u64_le(allegiance.leader);
         }
+        request.put_u8(WITH_TIME);
+        let sent = Instant::now();
         let answer = self.transport.call(&leader, request.freeze()).await.ok()?;
-        let (&DONE, index) = answer.split_first()? else {
-            return None;
+        let mut answer = done(&answer)?;
+        let index = answer.try_get_u64_le().ok()?;
+        // A deposed leader's time would replace that of its successor.
+        if let Ok(leader_ms) = answer.try_get_u64_le()
+            && self.group.standing().term == standing.term
+        {
+            self.sequencer
+                .observe_leader_time(leader_ms, sent.elapsed());
+        }
+        Some(index)
+    }
+
+    /// Keeps an idle follower's view of the leader's clock current. About ten times a second.
+    pub fn poll_leader_clock(self: &Rc<Self>) {
+        let authority = self.sequencer.standing().0.authority;
+        let follows = matches!(authority, Authority::Follower { .. }) && !self.group.is_witness();
+        if follows && self.sequencer.take_clock_poll(clock::steady_ms()) {
+            let rpc = self.clone();
+            rt::spawn(async move {
+                rpc.read_index().await;
+            });
+        }
+    }
+
+    async fn answer_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
+        let said = allegiance(&request[1..]).map(|said| (from, said));
+        let Ok(index) = self.own_read_index(said).await else {
+            return Bytes::from_static(&[NOT_LEADER]);
         };
-        Some(u64::from_le_bytes(index.try_into().ok()?))
+        let mut answer = BytesMut::with_capacity(17);
+        answer.put_u8(DONE);
+        answer.put_u64_le(index);
+        if request[1..].as_chunks::<8>().1 == [WITH_TIME] {
+            answer.put_u64_le(clock::now_ms());
+        }
+        answer.freeze()
     }
 
     async fn own_read_index(&self, said: Option<(u64, Allegiance)>) -> Result<u64, Unavailable> {
@@ -292,21 +330,7 @@ impl Rpc {
     pub fn serve(self: &Rc<Self>, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         match request.first() {
             Some(&FORWARD) => self.take_batches(from, request),
-            Some(&READ_INDEX) => {
-                let rpc = self.clone();
-                let said = allegiance(&request[1..]).map(|said| (from, said));
-                Box::pin(async move {
-                    match rpc.own_read_index(said).await {
-                        Ok(index) => {
-                            let mut answer = BytesMut::with_capacity(9);
-                            answer.put_u8(DONE);
-                            answer.put_u64_le(index);
-                            answer.freeze()
-                        }
-                        Err(_) => Bytes::from_static(&[NOT_LEADER]),
-                    }
-                })
-            }
+            Some(&READ_INDEX) => Box::pin(self.clone().answer_read_index(from, request.clone())),
             Some(&SERVE) => self.serve_guests(request.slice(1..)),
             Some(&BUSY) => answer_now(vec![DONE, lua::is_busy().into()].into()),
             Some(&DIGESTS) => {

@@ -212,6 +212,13 @@ impl Engine {
         self.now_ms
     }
 
+    /// The same on the leader's clock, by which keys expire.
+    #[inline]
+    pub(in crate::node) fn leader_ms(&self) -> u64 {
+        self.now_ms
+            .wrapping_add_signed(-self.stand.troubles.clock_skew_ms)
+    }
+
     /// Whether further commands are left to the next turn, so that nobody waits for long.
     #[inline]
     pub fn is_turn_over(&self) -> bool {

@@ -60,6 +60,7 @@ impl Engine {
     /// Goes on with a keyspace that is being replaced: one chunk a turn, so that connections and
     /// the Raft tasks of this core have theirs. Answers whether it took time.
     pub fn replace_turn(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+        let now_ms = self.leader_ms();
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_replacing()) else {
             return false;
         };
@@ -73,7 +74,7 @@ impl Engine {
         let mut link = self.out.link(&mut self.metrics, clients);
         // Who has read the old keys is told once the new ones are here.
         link.out.tracking.forget_readers();
-        match shard.replace_turn(self.now_ms, &mut link) {
+        match shard.replace_turn(now_ms, &mut link) {
             Replaced::Nothing => return false,
             Replaced::Chunk => {}
             Replaced::NotYet(supply) => {

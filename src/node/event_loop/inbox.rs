@@ -353,6 +353,7 @@ impl Engine {
     /// Runs reads of core `from`. What the turn has no time for comes again with the next.
     fn run_reads(&mut self, from: usize, reads: &Commands, clients: &mut impl Clients) {
         self.free_ms = self.now_ms;
+        let now_ms = self.leader_ms();
         let Some(shard) = &mut self.shard else {
             return;
         };
@@ -372,7 +373,7 @@ impl Engine {
             let (command, rest) = commands.split_at(length);
             commands = rest;
             let mut link = self.out.link(&mut self.metrics, clients);
-            shard.read(caller.origin(), *caller, command, self.now_ms, &mut link);
+            shard.read(caller.origin(), *caller, command, now_ms, &mut link);
         }
     }
 
@@ -468,9 +469,10 @@ impl Engine {
                 self.answer(from, number, *question, clients);
             }
         }
+        let now_ms = self.leader_ms();
         if let Some(shard) = &mut self.shard {
             let mut link = self.out.link(&mut self.metrics, clients);
-            shard.go_on(self.now_ms, &mut link);
+            shard.go_on(now_ms, &mut link);
         }
         self.forget_delivered();
     }

@@ -84,8 +84,9 @@ impl Engine {
 
     /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether there was one.
     pub(super) fn scan_slot(&mut self) -> bool {
+        let now_ms = self.leader_ms();
         self.gathers
-            .scan_slot(self.shard.as_ref(), self.now_ms, &mut self.out)
+            .scan_slot(self.shard.as_ref(), now_ms, &mut self.out)
     }
 
     /// What was written to connections was handed to their sockets.

@@ -15,6 +15,7 @@ pub mod entry;
 mod eviction;
 pub mod forward;
 mod group_commit;
+mod leader_clock;
 pub mod memory_usage;
 pub mod proxied;
 pub mod proxy;

@@ -48,6 +48,7 @@ use super::entry;
 use super::eviction::Eviction;
 use super::forward::{Foreign, ForeignAnswer, Forwarding, RelayCounts};
 use super::group_commit::GroupCommit;
+use super::leader_clock::LeaderClock;
 use super::proxied::ProxiedClients;
 use super::proxy::{Answers, Proxying};
 use super::queue::{Batch, Data, Queue, Way};
@@ -131,6 +132,7 @@ pub struct State {
     pub(super) are_votes_withheld: bool,
     /// Until then, entries without a client's write are not synced.
     pub(super) unsynced_until_ms: u64,
+    pub(super) leader_clock: LeaderClock,
     /// Batches sent to a leader; batches of other nodes that were proposed.
     pub counts: RelayCounts,
 }
@@ -223,7 +225,8 @@ impl Sequencer {
         }
         state.looked_ms = 0;
         // The command reads neither the time nor the seed.
-        state.committed(position, None, writer.seal(clock::now_ms(), 0));
+        let now_ms = state.leader_clock.now_ms();
+        state.committed(position, None, writer.seal(now_ms, 0));
         drop(state);
         self.parker.notify();
     }
@@ -399,6 +402,7 @@ impl State {
             trouble: None,
             are_votes_withheld: false,
             unsynced_until_ms: 0,
+            leader_clock: LeaderClock::default(),
             counts: RelayCounts::default(),
         }
     }
@@ -459,6 +463,11 @@ impl State {
         if self.standing != standing {
             if standing.term > self.standing.term {
                 self.leave_term();
+            }
+            if standing.term > self.standing.term || standing.leads() {
+                self.leader_clock = LeaderClock::default();
+            } else if standing.authority == Authority::Lost {
+                self.leader_clock.forget_skew();
             }
             self.standing = standing;
             self.room.forget();
@@ -645,14 +654,18 @@ impl State {
         }
     }
 
-    /// `position` is the entry's; reads alone have none and the present time.
+    /// `position` is the entry's; reads alone have none and the leader's present time.
     pub(super) fn deliver(&mut self, position: Option<Position>, payload: Bytes, parts: Vec<Part>) {
         let (now_ms, seed) = match position {
             Some(position) => {
                 self.position = position;
-                entry::stamps(&payload)
+                let stamps = entry::stamps(&payload);
+                if position.term == self.standing.term {
+                    self.leader_clock.observe_entry(stamps.0);
+                }
+                stamps
             }
-            None => (clock::now_ms(), self.rng.number()),
+            None => (self.leader_clock.now_ms(), self.rng.number()),
         };
         let id = self.next_delivery;
         self.next_delivery += 1;

@@ -201,6 +201,7 @@ impl Raft {
         if let Some(cluster) = &self.cluster {
             cluster.rpc.relay.tick();
             cluster.rpc.ask_whether_busy();
+            cluster.rpc.poll_leader_clock();
         }
     }
 
@@ -240,6 +241,7 @@ impl Raft {
             voters_missing,
             is_memory_full,
             memory_limit_bytes: self.memory.limit().0,
+            clock_skew_ms: self.sequencer.clock_skew_ms(),
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.condition.are_votes_withheld.get(),
         };

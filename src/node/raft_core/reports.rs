@@ -5,7 +5,8 @@ use std::cell::{Cell, RefCell};
 use crate::clock;
 use crate::config::Config;
 use crate::error::WITHHELD_VOTE;
-use crate::limits::WITHHELD_VOTE_WARN_MS;
+use crate::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
+use crate::node::cluster::conditions::{Conditions, Transition};
 use crate::node::cluster::event_log::{EventLog, Look};
 use crate::raft::Role;
 
@@ -18,6 +19,7 @@ pub struct Reports {
     stall_detector: RefCell<StallDetector>,
     /// While withheld votes block an election: when to log that, or `u64::MAX` once it is logged.
     withheld_warning_ms: Cell<Option<u64>>,
+    clock_skew: RefCell<Conditions<()>>,
 }
 
 impl Reports {
@@ -27,6 +29,7 @@ impl Reports {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
             stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
             withheld_warning_ms: Cell::new(None),
+            clock_skew: RefCell::default(),
         }
     }
 }
@@ -60,6 +63,22 @@ impl Raft {
             }
         }
         self.report_withheld_votes(now_ms);
+        if state.has_quorum {
+            self.report_clock_skew(now_ms);
+        }
+    }
+
+    fn report_clock_skew(&self, now_ms: u64) {
+        let skew_ms = self.sequencer.clock_skew_ms();
+        let is_skewed = skew_ms.unsigned_abs() >= CLOCK_SKEW_WARN_MS;
+        let mut condition = self.reports.clock_skew.borrow_mut();
+        match condition.follow((), is_skewed, now_ms) {
+            Some(Transition::Begins { .. }) => {
+                tracing::warn!("clock skew detected: {}", clock::describe_skew(skew_ms));
+            }
+            Some(Transition::Ends { .. }) => tracing::info!("no clock skew to the leader any more"),
+            Some(Transition::Repeated { .. }) | None => {}
+        }
     }
 
     fn report_withheld_votes(&self, now_ms: u64) {

@@ -114,7 +114,7 @@ pub(super) fn log_in(
     let password = Password::of(password);
     let user = engine.users.get(name);
     if let Some(user) = user.filter(|user| user.takes(&password)) {
-        client.session.login.enter(user.clone(), engine.now_ms);
+        client.session.login.enter(user.clone(), engine.leader_ms());
         return Ok(());
     }
     let refused = Refused {

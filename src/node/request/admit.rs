@@ -261,7 +261,7 @@ impl Engine {
                 return (!is_harmless(spec)).then_some(NO_USERS_YET);
             }
             let default = self.users.default_user();
-            client.session.login.begin(default, self.now_ms);
+            client.session.login.begin(default, self.leader_ms());
         }
         let login = &client.session.login;
         let user = login.user().filter(|_| !login.is_free())?;

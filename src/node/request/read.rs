@@ -61,11 +61,12 @@ impl Engine {
     #[inline]
     fn read_here(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
+        let now_ms = self.leader_ms();
         let Some(own) = &mut self.shard else {
             return Flow::Continue;
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
-        let mut context = own.context(db as usize, self.now_ms, protocol == Protocol::Resp3);
+        let mut context = own.context(db as usize, now_ms, protocol == Protocol::Resp3);
         let timing = self.metrics.time(self.out.is_short(spec, args));
         let asks_for_misses = self.out.pubsub.events().has(Event::Missed);
         let absent = asks_for_misses.then(|| KeyMisses::before(spec, &context, args));
@@ -97,7 +98,7 @@ impl Engine {
         shard: usize,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        let core = self.layout.core_of(shard);
+        let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
         let own = self.shard.as_mut().filter(|_| core == self.core);
         if own.as_ref().is_some_and(|own| !own.is_fenced()) {
             // Lent keys come home by the log's order: so does the read.
@@ -113,7 +114,7 @@ impl Engine {
         if let Some(own) = own {
             let mut bytes = Vec::new();
             write_command(client, &self.catalog, &mut bytes, command, args);
-            own.fence_read(self.core, caller, bytes, self.now_ms);
+            own.fence_read(self.core, caller, bytes, now_ms);
             return Flow::Continue;
         }
         let reads = &mut self.out.reads[core];

@@ -1,6 +1,8 @@
 //! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
 
+use crate::clock;
 use crate::error::WITHHELD_VOTE;
+use crate::limits::CLOCK_SKEW_WARN_MS;
 
 use super::groups::Group;
 use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
@@ -187,6 +189,10 @@ fn faults(answer: &Answer) -> Vec<String> {
     if answer.info.text("rdb_last_bgsave_status") == "err" {
         faults.push("checkpoint failed".into());
     }
+    let skew_ms: i64 = answer.info.text("raft_clock_skew_ms").parse().unwrap_or(0);
+    if skew_ms.unsigned_abs() >= CLOCK_SKEW_WARN_MS {
+        faults.push(format!("clock skew: {}", clock::describe_skew(skew_ms)));
+    }
     if answer.info.text("raft_vote_withheld") == "1" {
         faults.push(match answer.info.text("raft_has_quorum") {
             "1" => "does not vote until it has caught up after a machine crash".into(),
@@ -278,6 +284,7 @@ mod tests {
             (2, "rdb_last_bgsave_status:err", Health::Degraded),
             (2, "backup_trouble:denied", Health::Degraded),
             (2, "raft_vote_withheld:1", Health::Degraded),
+            (2, "raft_clock_skew_ms:-1000", Health::Degraded),
         ] {
             let report = report(vec![node(id, field), node(3 - id, "")], 10);
             assert_eq!((report.health, report.problems.len()), (health, 1));

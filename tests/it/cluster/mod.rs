@@ -11,6 +11,7 @@
 //! - `log_lines`: what an operator reads of all this.
 //! - `recover`: what an operator does when nodes are lost for good.
 //! - `reboots`: who votes after a machine crash.
+//! - `clocks`: a follower whose clock is wrong.
 //! - `faults`: histories under everything that goes wrong, checked.
 //! - `upgrade`: to the next release, node by node.
 //! - `busy`: a node that has much to do is not lost, nor are the others to it.
@@ -33,6 +34,7 @@ mod blocking;
 mod busy;
 mod client;
 mod clients;
+mod clocks;
 mod commands;
 mod disks;
 mod failover;

@@ -25,7 +25,7 @@ fn a_majority_serves_after_a_power_loss_at_high() {
     // Every kind of entry that no client asks for: expiry, a cached script, a digest.
     assert_eq!(follower.ask("SET k v"), ok());
     assert_eq!(follower.ask("SET brief v PX 1"), ok());
-    assert_eq!(follower.ask("EVAL_RO return(1) 0"), Value::Integer(1));
+    assert_eq!(follower.ask("EVAL_RO return(1) 0"), Value::Int(1));
     eventually("expiry and a digest are logged", || {
         let leader = cluster.leader();
         cluster.info(leader, "stats", "expired_keys") == "1"

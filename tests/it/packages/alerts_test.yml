@@ -22,7 +22,14 @@ tests:
       - {series: 'quorate_raft_leader_changes_seen_total{instance="ok"}', values: 0x9 1+1x4 5x6}
       - {series: 'quorate_raft_digest_alarm{instance="a"}', values: 0 1}
       - {series: 'quorate_raft_digest_alarm{instance="ok"}', values: 0 0}
+      - {series: 'quorate_raft_clock_skew_seconds{instance="a"}', values: -60x10}
+      - {series: 'quorate_raft_clock_skew_seconds{instance="ok"}', values: 0.5x10}
     alert_rule_test:
+      - alertname: QuorateClockSkew
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "The clock of a differs from the leader's by 60 s"}
       - alertname: QuorateNoLeader
         eval_time: 2m
         exp_alerts:

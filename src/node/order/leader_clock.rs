@@ -1,0 +1,113 @@
+//! The leader's time, as a follower knows it.
+//!
+//! Writes set and check expiry by the leader's clock, so a read has to use it too. Each read index comes with the
+//! leader's time, which then advances on the local monotonic clock. That estimate is never ahead of the leader, and
+//! never behind the time of a write that completed before the read began.
+
+use std::time::{Duration, Instant};
+
+use crate::clock;
+use crate::limits::{CLOCK_POLL_MS, CLOCK_SKEW_MS_MIN};
+
+use super::sequencer::Sequencer;
+
+#[derive(Default)]
+pub(super) struct LeaderClock {
+    /// The last reading in Unix ms, and when it arrived. `None` on the leader, and under one of an older release.
+    reading: Option<(u64, Instant)>,
+    /// The time of the last entry applied since then, which may have travelled faster.
+    entry_ms: u64,
+    /// By how much the local wall clock is ahead.
+    skew_ms: i64,
+    /// When the leader was last asked or heard, on the steady clock.
+    polled_ms: u64,
+}
+
+impl LeaderClock {
+    /// Unix ms by which a read judges expiry.
+    pub(super) fn now_ms(&self) -> u64 {
+        match self.reading {
+            Some((ms, at)) => (ms + at.elapsed().as_millis() as u64).max(self.entry_ms),
+            None => clock::now_ms(),
+        }
+    }
+
+    /// An entry of the current leader is applied.
+    pub(super) fn observe_entry(&mut self, entry_ms: u64) {
+        self.entry_ms = entry_ms;
+    }
+
+    /// The leader read `leader_ms` within the `round_trip` that ended at `local_ms`.
+    fn observe(&mut self, leader_ms: u64, local_ms: u64, round_trip: Duration) {
+        (self.reading, self.entry_ms) = (Some((leader_ms, Instant::now())), 0);
+        // A slow round trip only bounds the skew, so the estimate moves no further than it must.
+        let most = local_ms as i64 - leader_ms as i64;
+        let least = most - round_trip.as_millis() as i64 - 1;
+        let skew_ms = self.skew_ms.clamp(least, most + 1);
+        self.skew_ms = match skew_ms.unsigned_abs() < CLOCK_SKEW_MS_MIN {
+            true => 0,
+            false => skew_ms,
+        };
+    }
+
+    /// The leader is not heard any more. Its last reading still holds for reads that have their index.
+    pub(super) fn forget_skew(&mut self) {
+        self.skew_ms = 0;
+    }
+}
+
+impl Sequencer {
+    /// The leader has sent its time with a read index.
+    pub fn observe_leader_time(&self, leader_ms: u64, round_trip: Duration) {
+        let leader_clock = &mut self.state.borrow_mut().leader_clock;
+        leader_clock.observe(leader_ms, clock::now_ms(), round_trip);
+        leader_clock.polled_ms = clock::steady_ms();
+    }
+
+    /// Whether to ask the leader for its time, because no read has done so lately.
+    pub fn take_clock_poll(&self, now_ms: u64) -> bool {
+        let leader_clock = &mut self.state.borrow_mut().leader_clock;
+        let is_due = now_ms >= leader_clock.polled_ms + CLOCK_POLL_MS;
+        if is_due {
+            leader_clock.polled_ms = now_ms;
+        }
+        is_due
+    }
+
+    /// By how many ms this node's wall clock is ahead of the leader's.
+    pub fn clock_skew_ms(&self) -> i64 {
+        self.state.borrow().leader_clock.skew_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER_MS: u64 = 1_000_000;
+
+    #[test]
+    fn a_slow_round_trip_is_no_skew_and_hides_none() {
+        let mut leader_clock = LeaderClock::default();
+        let mut skew = |ahead_ms: i64, round_trip_ms| {
+            let local_ms = LEADER_MS.saturating_add_signed(ahead_ms);
+            leader_clock.observe(LEADER_MS, local_ms, Duration::from_millis(round_trip_ms));
+            leader_clock.skew_ms
+        };
+        assert_eq!(skew(3000, 3000), 0);
+        assert_eq!(skew(2001, 0), 2000);
+        assert_eq!(skew(5000, 5000), 2000);
+        assert_eq!(skew(-60_001, 2), -60_000);
+        assert_eq!(skew(5, 10), 0);
+    }
+
+    #[test]
+    fn reads_use_the_later_of_the_reading_and_the_last_entry() {
+        let mut leader_clock = LeaderClock::default();
+        leader_clock.observe_entry(9 * LEADER_MS);
+        leader_clock.observe(LEADER_MS, clock::now_ms(), Duration::ZERO);
+        assert!((LEADER_MS..2 * LEADER_MS).contains(&leader_clock.now_ms()));
+        leader_clock.observe_entry(2 * LEADER_MS);
+        assert_eq!(leader_clock.now_ms(), 2 * LEADER_MS);
+    }
+}

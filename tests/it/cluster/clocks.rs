@@ -1,0 +1,77 @@
+//! A follower whose wall clock is wrong judges expiry by the leader's, and reports the skew.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::kit::{Cluster, Value, bulk, eventually, integer, ok, program};
+
+/// Shifts the wall clock of the process that preloads it.
+const SHIFT: &str = r"
+#define _GNU_SOURCE
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    long result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
+    return result;
+}
+";
+
+fn shifted_clock(folder: &Path, seconds: i64) -> PathBuf {
+    let (source, library) = (folder.join("shift.c"), folder.join(format!("{seconds}.so")));
+    std::fs::write(&source, SHIFT).unwrap();
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", &format!("-DSECONDS={seconds}"), "-o"]);
+    assert!(cc.args([&library, &source]).status().unwrap().success());
+    library
+}
+
+#[test]
+fn a_follower_with_a_wrong_clock_reads_by_the_leaders() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 1, 3]);
+    cluster.start(0, &[]);
+    let leader = cluster.address(0);
+    assert_eq!(cluster.connect(0).ask("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
+    for (node, seconds) in [(1, -3600), (2, 3600)] {
+        let library = shifted_clock(folder.path(), seconds);
+        // Learners, so that the leader stays.
+        let args = ["--join", &leader, "--join-as", "learner"];
+        cluster.start_with(node, &args, Some(("LD_PRELOAD", library.to_str().unwrap())));
+        eventually("an idle follower reports its skew", || {
+            let skew_ms = cluster.field(node, "raft_clock_skew_ms").parse();
+            skew_ms.is_ok_and(|skew_ms: i64| skew_ms.abs_diff(seconds * 1000) < 1000)
+                && cluster.said(node).contains("clock skew detected")
+        });
+        let mut follower = cluster.connect(node);
+        for key in ["a", "b", "c"] {
+            assert_eq!(follower.ask(&format!("SET {key} v EX 600")), ok());
+        }
+        assert_eq!(follower.ask("SET brief v PX 1"), ok());
+        eventually("the key is due", || {
+            cluster.ask(0, "GET brief") == Some(Value::Nil)
+        });
+        for level in ["linearizable", "bounded 60000", "stale"] {
+            assert_eq!(follower.ask(&format!("CLIENT CONSISTENCY {level}")), ok());
+            for key in ["a", "b", "c"] {
+                assert_eq!(follower.ask(&format!("GET {key}")), bulk("v"), "{level}");
+            }
+            assert!(
+                (500..=601).contains(&follower.ask("TTL a").int()),
+                "{level}"
+            );
+            assert_eq!(follower.ask("EXISTS a b c brief"), integer(3), "{level}");
+            assert_eq!(follower.ask("KEYS *").elements().len(), 3, "{level}");
+        }
+    }
+    let mut status = Command::new(program());
+    cluster.beside(0, status.args(["status", &leader]));
+    let status = status.output().unwrap();
+    let text = String::from_utf8_lossy(&status.stdout);
+    assert!(
+        text.contains(" s ahead of the leader") && text.contains(" s behind the leader"),
+        "{text}"
+    );
+    assert_eq!(status.status.code(), Some(3));
+}
