@@ -104,7 +104,7 @@ impl Clients for Fronts {
         self.connections.take_gone()
     }
 
-    fn take_default_user(&mut self, user: &User) {
+    fn take_default_user(&mut self, user: Option<&User>) {
         self.connections.take_default_user(user);
     }
 

@@ -3,14 +3,14 @@
 //! know. A directory of release 1d47c92 gets the file when the cluster version rises to 2, or once its
 //! legacy log entries are purged.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use crate::error::Fatal;
 use crate::legacy;
 use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
-use crate::log::directory::sync;
+use crate::log::directory::replace_file;
 use crate::log::meta::Meta;
 
 use super::version;
@@ -61,10 +61,5 @@ fn check_legacy(directory: &Path) -> Result<(), Fatal> {
 /// Notes that the cluster's version has risen: older builds are kept out from here on. Durable when
 /// this returns. Blocks.
 pub fn raise(directory: &Path, version: u16) -> io::Result<()> {
-    let partial = directory.join("version.partial");
-    let mut file = File::create(&partial)?;
-    writeln!(file, "{version}")?;
-    file.sync_all()?;
-    fs::rename(&partial, directory.join(FILE))?;
-    sync(directory)
+    replace_file(directory, FILE, format!("{version}\n").as_bytes())
 }

@@ -47,6 +47,7 @@ mod dropped;
 mod libraries;
 mod memory;
 mod partition;
+pub mod saved_users;
 mod scripts;
 mod settings;
 mod shared;

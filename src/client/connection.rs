@@ -50,8 +50,8 @@ pub trait Clients {
         Vec::new()
     }
 
-    /// Every connection that begins is this user from now on.
-    fn take_default_user(&mut self, _user: &User) {}
+    /// Every connection that begins is this user from now on; `None` while the node knows no users.
+    fn take_default_user(&mut self, _user: Option<&User>) {}
 
     /// How it goes with the server that this node follows, and with its backups, where this core's front knows.
     fn threads(&self) -> (Option<FollowReport>, Option<BackupInfo>) {

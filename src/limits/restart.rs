@@ -25,3 +25,10 @@ pub const CLOCK_SKEW_MS_MIN: u64 = 20;
 
 /// From this skew on, the log and `status` report it, in ms. `packaging/alerts.yml` has the same threshold.
 pub const CLOCK_SKEW_WARN_MS: u64 = 1000;
+
+/// For how long a change of users holds back a core's replies until the users are on disk, in ms. A stalled disk
+/// must not silence the node.
+pub const USERS_SAVE_HOLD_MS: u64 = 1000;
+
+/// Pause before users that could not be saved are written again, in ms.
+pub const USERS_SAVE_RETRY_MS: u64 = 1000;

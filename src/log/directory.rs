@@ -93,6 +93,19 @@ pub(crate) fn unusable(directory: &Path, error: io::Error) -> Fatal {
     ))
 }
 
+/// Replaces the file `name` in `directory` atomically and durably.
+///
+/// # Errors
+/// As the disk. The file then has the old content or the new.
+pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let partial = directory.join(format!("{name}.partial"));
+    let mut file = File::create(&partial)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&partial, directory.join(name))?;
+    sync(directory)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -25,6 +25,10 @@ const DENIED: &[u8] =
          has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
          trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
 
+/// What it is told instead while the node cannot know whether there is a password.
+const NO_USERS: &[u8] =
+    b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
+
 /// What a client above `maxclients` is told.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -149,10 +153,10 @@ impl Connections {
         let may_linger = self.descriptors.leaves(socket.as_raw_fd(), shares);
         let socket = Socket::accepted(socket, self.limits.keepalive_s);
         let refusal = if self.limits.protected
-            && self.needs_no_password
+            && self.needs_no_password != Some(false)
             && socket.peer().is_some_and(|peer| !peer.ip().is_loopback())
         {
-            Some(DENIED)
+            Some(self.needs_no_password.map_or(NO_USERS, |_| DENIED))
         } else if self.count >= PLACES_MAX || !self.everywhere.enter(self.limits.clients_max) {
             Some(TOO_MANY)
         } else {

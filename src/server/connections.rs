@@ -52,8 +52,8 @@ pub struct Connections {
     pub(super) limits: Limits,
     /// As of the last accept: the limit of a running process can be changed.
     pub(super) descriptors: DescriptorBudget,
-    /// Whoever connects is served without a password.
-    pub(super) needs_no_password: bool,
+    /// Whoever connects is served without a password. `None` while the node knows no users.
+    pub(super) needs_no_password: Option<bool>,
     pub(super) open: bool,
     pub(super) closing: bool,
     /// It began to close in this turn.
@@ -117,7 +117,7 @@ impl Connections {
             wire: Wire::default(),
             limits,
             descriptors: rt::descriptor_budget(),
-            needs_no_password: true,
+            needs_no_password: None,
             open: false,
             closing: false,
             looks_again: false,

@@ -94,8 +94,8 @@ impl Clients for Connections {
         std::mem::take(&mut self.gone)
     }
 
-    fn take_default_user(&mut self, user: &User) {
-        self.needs_no_password = user.takes_any();
+    fn take_default_user(&mut self, user: Option<&User>) {
+        self.needs_no_password = user.map(User::takes_any);
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {

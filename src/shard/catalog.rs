@@ -35,6 +35,11 @@ impl Shard {
         &self.catalog
     }
 
+    /// A log index at which the catalog has every change that it has now, even in the middle of a delivery.
+    pub fn catalog_index(&self) -> u64 {
+        self.stream.front().map_or(self.applied, |next| next.index)
+    }
+
     /// Takes in this shard's whole part of a checkpoint. If the counts of the databases come before the entries, the
     /// tables get their size at once.
     ///

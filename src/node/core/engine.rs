@@ -33,6 +33,7 @@ use super::outbox::Outboxes;
 use super::removals::Removals;
 use super::scatter_gather::Gathers;
 use super::shared::Shared;
+use super::user_source::UserSource;
 use super::writes::Writes;
 
 /// One core's part of the node.
@@ -42,8 +43,11 @@ pub struct Engine {
     pub(in crate::node) config: Config,
     /// As this core's shard has it; as the first shard does, where the core has none.
     pub(in crate::node) catalog: Arc<Catalog>,
-    /// Its users, as connections know them.
+    /// The users, as connections know them.
     pub(in crate::node) users: Arc<Users>,
+    /// Whether anybody may be authenticated against them.
+    pub(in crate::node) are_users_known: bool,
+    pub(in crate::node) user_source: UserSource,
     /// The turn's time.
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
@@ -170,6 +174,7 @@ impl Engine {
                 .iter()
                 .for_each(|groups| groups.attach(shared.usage.clone()));
         }
+        let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let mut out = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
@@ -204,6 +209,8 @@ impl Engine {
             config,
             catalog: Arc::default(),
             users: Arc::default(),
+            are_users_known: false,
+            user_source,
         }
     }
 

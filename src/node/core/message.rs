@@ -54,6 +54,8 @@ pub enum Message {
     Replayed,
     /// To the Raft core: the sender's shard has run all of that.
     Recovered,
+    /// The first read index since the start has been delivered. To a Raft core without a shard: its catalog is current.
+    CaughtUp,
     /// The node serves from now on.
     Open,
     /// From the Raft core: how the node stands.

@@ -16,4 +16,5 @@ mod removals;
 pub mod scatter_gather;
 pub mod shared;
 pub mod slot_scan;
+pub mod user_source;
 mod writes;

@@ -12,6 +12,8 @@ use crate::rt::Backend;
 use crate::shard::Fences;
 use crate::tracking::Trackers;
 
+use super::user_source::UserFile;
+
 /// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.
 #[derive(Clone)]
 pub struct Shared {
@@ -20,6 +22,8 @@ pub struct Shared {
     pub has_replicas: HasReplicas,
     /// The change feed, if there is one.
     pub changes: Option<FeedWriter>,
+    /// `None` on a simulated disk.
+    pub user_file: Option<Arc<UserFile>>,
     pub memory: MemoryUsage,
     pub usage: Usage,
     pub fences: Fences,
@@ -36,6 +40,7 @@ impl Shared {
             trackers: Trackers::new(cores),
             has_replicas: HasReplicas::default(),
             changes: None,
+            user_file: None,
             slow_ids: Arc::default(),
             memory: MemoryUsage::new(cores),
             usage: Usage::default(),

@@ -42,6 +42,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
+use crate::node::core::user_source::UserFile;
 use crate::node::raft_core::{
     SEED, catalog_of_witness, let_go, start_raft, stop_raft, wanted_backend,
 };
@@ -99,6 +100,7 @@ where
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
     let (front, mut shared) = (Arc::new(front), Shared::new(layout.cores));
     shared.backend = backend;
+    shared.user_file = Some(UserFile::open(&directory));
     let feed_bytes = config.change_feed_bytes();
     if feed_bytes > 0 {
         let folder = directory.join("changes");

@@ -101,8 +101,9 @@ impl Engine {
     /// Has connections follow a change of users. Once a turn.
     #[inline]
     pub(super) fn follow_users(&mut self, clients: &mut impl Clients) {
-        if !Arc::ptr_eq(users(&self.catalog), &self.users) {
-            self.take_users(clients);
+        let is_steady = self.are_users_known && self.user_source.is_catalog();
+        if !is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users) {
+            self.update_users(clients);
         }
         if !self.left.revised.is_empty() {
             self.look_at_waits(clients);
@@ -110,9 +111,31 @@ impl Engine {
     }
 
     #[cold]
+    fn update_users(&mut self, clients: &mut impl Clients) {
+        let (shard, source) = (self.shard.as_ref(), &mut self.user_source);
+        let is_first = shard.is_some_and(|shard| shard.id() == 0);
+        let (applied, backlog) = shard.map_or((0, 0), |shard| (shard.applied(), shard.backlog()));
+        let has_switched = source.advance(applied, backlog > 0);
+        if has_switched && is_first && self.layout.dedicated {
+            self.out.send(self.layout.raft_core, Message::CaughtUp);
+        }
+        let is_current = source.is_catalog() && self.catalog.has_begun();
+        let are_known = is_current || source.saved().is_some();
+        let newest = source.saved().unwrap_or(users(&self.catalog)).clone();
+        let is_changed = are_known != self.are_users_known || !Arc::ptr_eq(&newest, &self.users);
+        if let Some(shard) = shard.filter(|_| is_current && (is_changed || has_switched)) {
+            // A single node replays its whole log before it serves.
+            let holds = self.startup.is_serving && self.stand.has_peers();
+            source.save(&self.catalog, shard.catalog_index(), is_first, holds);
+        }
+        if is_changed {
+            (self.users, self.are_users_known) = (newest, are_known);
+            self.take_users(clients);
+        }
+    }
+
     fn take_users(&mut self, clients: &mut impl Clients) {
-        self.users = users(&self.catalog).clone();
-        clients.take_default_user(self.users.default_user());
+        clients.take_default_user(self.are_users_known.then(|| &**self.users.default_user()));
         let mut changed = Vec::new();
         clients.each(&mut |view| {
             if let Some(user) = view.session.login.user() {

@@ -162,6 +162,13 @@ impl Engine {
                         self.out.send(self.layout.core_of(shard), Message::Replayed);
                     }
                 }
+                let index = sequencer.position().index;
+                if { self.raft.as_ref() }.is_some_and(|raft| raft.condition.take_caught_up(index)) {
+                    any = true;
+                    for shard in 0..self.layout.shards {
+                        self.out.send(self.layout.core_of(shard), Message::CaughtUp);
+                    }
+                }
                 break;
             };
             any = true;
@@ -240,6 +247,7 @@ impl Engine {
                     self.open_when_settled();
                 }
             }
+            Message::CaughtUp => self.user_source.first_read_index_delivered(),
             Message::Open => self.startup.serve(),
             Message::Status(stand) => {
                 self.stand = stand;

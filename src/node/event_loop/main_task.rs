@@ -137,8 +137,7 @@ impl<F: Front> Core<F> {
                 busy |= self.let_raft_run().await;
             }
             idle.note(busy.into());
-            self.front.flush(&self.ring, now_ms);
-            self.engine.flushed();
+            let is_held = self.flush(now_ms);
             if self.stop.load(Ordering::Relaxed) || self.engine.fault().is_some() {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_MS);
                 let alone = self.engine.fault().is_some();
@@ -151,7 +150,7 @@ impl<F: Front> Core<F> {
                 }
                 // Until then the kernel may still send from the front's memory.
                 let is_closed = self.front.is_closed() || now_ms >= until_ms + LET_GO_MS;
-                if !drained && is_closed && has_left {
+                if !drained && is_closed && has_left && !is_held {
                     drained = true;
                     self.undrained.fetch_sub(1, Ordering::SeqCst);
                 }
@@ -168,6 +167,16 @@ impl<F: Front> Core<F> {
             let has_work = || engine.has_work() || front.has_work();
             ring.rest(&mut completions, busy, longest, has_work).await?;
         }
+    }
+
+    /// Sends the turn's replies. Returns true if they have to wait instead.
+    fn flush(&mut self, now_ms: u64) -> bool {
+        let is_held = self.engine.holds_replies();
+        if !is_held {
+            self.front.flush(&self.ring, now_ms);
+            self.engine.flushed();
+        }
+        is_held
     }
 
     /// Lets the Raft tasks of this executor take the turn's entry as far as it goes without I/O,

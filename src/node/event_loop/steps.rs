@@ -89,6 +89,12 @@ impl Engine {
             .scan_slot(self.shard.as_ref(), now_ms, &mut self.out)
     }
 
+    /// Whether this turn's replies have to wait, because they may reveal a change of users that is not on disk yet.
+    #[inline]
+    pub fn holds_replies(&mut self) -> bool {
+        self.user_source.holds_replies()
+    }
+
     /// What was written to connections was handed to their sockets.
     pub fn flushed(&mut self) {
         if let Some(applied) = self.metrics.turn.take_applied() {
@@ -161,13 +167,13 @@ impl Engine {
         let raft = self.raft.as_ref();
         let gathers = raft.and_then(|raft| raft.sequencer.collects_for());
         let pause = self.barrier.pause_ms_left().map(Duration::from_millis);
-        // Nothing wakes the core when memory has been freed.
-        let freeing =
-            (self.barrier.oom.waited_ms == self.now_ms).then_some(Duration::from_millis(1));
+        // Nothing wakes the core when memory has been freed, or another core has saved the users.
+        let polls = self.barrier.oom.waited_ms == self.now_ms || self.user_source.is_holding();
+        let poll = polls.then_some(Duration::from_millis(1));
         let sooner = gathers
             .into_iter()
             .chain(pause)
-            .chain(freeing)
+            .chain(poll)
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.waits_for())
             .chain(self.next_slice_in())

@@ -39,6 +39,8 @@ pub struct Condition {
     is_leaving: Rc<Cell<bool>>,
     /// The first read index since the start, until it is taken: entries up to it are replayed.
     replay_end: Rc<Cell<Option<u64>>>,
+    /// The same from then on, until it has been delivered.
+    first_read_index: Cell<Option<u64>>,
 }
 
 impl Condition {
@@ -63,7 +65,21 @@ impl Condition {
     /// The last log index that is older than this start, once, when it has become known.
     #[inline]
     pub fn take_replay_end(&self) -> Option<u64> {
-        self.replay_end.take()
+        let index = self.replay_end.take()?;
+        self.first_read_index.set(Some(index));
+        Some(index)
+    }
+
+    /// True once: when `delivered_index` has reached the first read index.
+    #[inline]
+    pub fn take_caught_up(&self, delivered_index: u64) -> bool {
+        let is_reached = self.is_caught_up_at(delivered_index);
+        is_reached && self.first_read_index.take().is_some()
+    }
+
+    #[inline]
+    pub(super) fn is_caught_up_at(&self, delivered_index: u64) -> bool {
+        { self.first_read_index.get() }.is_some_and(|index| delivered_index >= index)
     }
 
     /// Whether the node is loading what was written while it was away.

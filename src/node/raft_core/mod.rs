@@ -258,7 +258,10 @@ impl Raft {
             rpc.is_some_and(|rpc| rpc.relay.has_mail() || rpc.eventual.has_questions())
                 || self.groups.as_ref().is_some_and(|groups| groups.has_work())
         };
-        self.sequencer.has_work() || self.recovered.get() || has_mail()
+        let has_caught_up = self
+            .condition
+            .is_caught_up_at(self.sequencer.position().index);
+        self.sequencer.has_work() || self.recovered.get() || has_caught_up || has_mail()
     }
 
     /// As the leader of others, has digests taken and compared. About ten times a second.

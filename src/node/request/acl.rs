@@ -17,7 +17,7 @@ use crate::node::core::outbox::Refused;
 use crate::node::core::scatter_gather::{Purpose, Question};
 use crate::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 
-use super::admit::{NO_USERS_YET, context_of};
+use super::admit::context_of;
 use super::functions::Functions;
 
 pub(super) const FUNCTIONS: Functions = &[
@@ -108,7 +108,7 @@ pub(super) fn log_in(
     }
     if !engine.knows_users() {
         let flow = engine.await_users(client);
-        return Err(flow.unwrap_or_else(|| answer(client, Err(NO_USERS_YET))));
+        return Err(flow.unwrap_or_else(|| answer(client, Err(engine.no_users_yet()))));
     }
     // For any name, so that the time it takes does not tell which ones there are.
     let password = Password::of(password);

@@ -5,6 +5,7 @@
 //!
 //! - A connection with too many open replies waits.
 //! - What the user of a connection may not do is refused.
+//! - A node that has not heard from its cluster lets requests wait, and then answers `-LOADING`.
 //! - A request that a pause holds back stays in its connection's input, within the bounds of that,
 //!   and comes again when the pause ends. A transaction that has begun comes to its end.
 //! - Where memory is full, what needs room is refused, or waits while memory is being freed.
@@ -18,11 +19,10 @@ use crate::command::{
     FOLLOW, Flags, Group, Keys, READ_ONLY, REFUSED, Route, Spec, may_write, mutation, permits,
     placement, queued_command,
 };
-use crate::error::Unavailable;
+use crate::error::{Unavailable, WITHHELD_VOTE};
 use crate::limits::{ARGS_MAX_VERSION_1, BATCH_PATIENCE_MS};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::Refused;
-use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error};
 use crate::session::Transaction;
 use crate::slot::slot_of;
@@ -37,10 +37,11 @@ const LOADING: Error = Error::fixed("LOADING a full sync from the source is in p
 const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
 
 /// Said while nobody has told this node who the cluster's users are.
-pub(super) const NO_USERS_YET: Error = Error::fixed(
-    "LOADING this node has not joined its cluster yet and does not know the ACL users. See its log \
-     for the reason. To change its settings, restart it",
-);
+const NO_USERS_YET: &str =
+    "LOADING this node has not heard from its cluster yet and does not know the ACL users";
+
+/// Said to a user who has logged in, while the node has neither a checkpoint nor a leader.
+const NO_DATA_YET: &str = "LOADING this node has not heard from its cluster since it started";
 
 impl Engine {
     /// The command that `found` names, if it may be taken here and now; else what its connection does.
@@ -83,6 +84,15 @@ impl Engine {
         if self.holds_back(client, spec) {
             client.is_postponed = true;
             return Err(Flow::Wait);
+        }
+        if self.lacks_catalog(client, spec) {
+            if self.is_starting() {
+                client.is_postponed = true;
+                return Err(Flow::Wait);
+            }
+            if !is_for_operators(spec) {
+                return Err(self.refuse(client, self.loading(NO_DATA_YET)));
+            }
         }
         if let Some(error) = self.too_many_arguments(spec, args) {
             return Err(self.refuse(client, error));
@@ -258,7 +268,7 @@ impl Engine {
     ) -> Option<Error> {
         if client.session.login.user().is_none() {
             if !self.knows_users() {
-                return (!is_harmless(spec)).then_some(NO_USERS_YET);
+                return (!is_harmless(spec)).then(|| self.no_users_yet());
             }
             let default = self.users.default_user();
             client.session.login.begin(default, self.leader_ms());
@@ -268,7 +278,15 @@ impl Engine {
         if login.is_stranger(user) {
             return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
         }
-        let denied = permits(user, spec, args).err()?;
+        // The shard would check the script's calls against the older rules of its catalog.
+        let is_stale_script = spec.group == Group::Scripting
+            && spec.route == Route::Read
+            && self.user_source.saved().is_some()
+            && self.reads_now(client);
+        let denied = match permits(user, spec, args) {
+            Ok(()) => return is_stale_script.then(|| self.loading(NO_DATA_YET)),
+            Err(denied) => denied,
+        };
         let user = user.clone();
         client.session.last_command = spec.name;
         let refused = Refused {
@@ -285,14 +303,37 @@ impl Engine {
     /// Of a request whose user nobody knows yet: it waits while the node may still hear from its cluster, as a
     /// write waits for a leader. None where it has waited long enough.
     pub(super) fn await_users(&self, client: &mut Client) -> Option<Flow> {
-        let waited_ms = clock::steady_ms().saturating_sub(self.startup.served_ms);
-        client.is_postponed = !self.knows_users() && waited_ms < BATCH_PATIENCE_MS;
+        client.is_postponed = !self.knows_users() && self.is_starting();
         client.is_postponed.then_some(Flow::Wait)
     }
 
-    /// Whether the catalog says who the users are, or this node alone does.
+    fn is_starting(&self) -> bool {
+        clock::steady_ms().saturating_sub(self.startup.served_ms) < BATCH_PATIENCE_MS
+    }
+
+    /// Whether anybody can be authenticated: see `user_source`. A single node decides that itself.
     pub(super) fn knows_users(&self) -> bool {
-        self.stand.standing.authority == Authority::Alone || self.catalog.has_begun()
+        self.are_users_known || !self.stand.has_peers()
+    }
+
+    /// Whether a client got in by the saved users, and needs a catalog that the log has yet to bring: without one,
+    /// the node knows neither its version, nor its slots, nor its eventual databases.
+    fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
+        let is_user = client.session.login.user().is_some();
+        !self.catalog.has_begun() && self.stand.has_peers() && is_user && !is_harmless(spec)
+    }
+
+    pub(super) fn no_users_yet(&self) -> Error {
+        self.loading(NO_USERS_YET)
+    }
+
+    fn loading(&self, text: &str) -> Error {
+        Error::new(match self.stand.troubles.are_votes_withheld {
+            true => format!("{text}: {WITHHELD_VOTE}"),
+            false => {
+                format!("{text}. See its log for the reason. To change its settings, restart it")
+            }
+        })
     }
 
     /// Whether a connection would have to give a password before it is served.
@@ -348,4 +389,13 @@ fn is_harmless(spec: &Spec) -> bool {
         || spec.name == "client|tracking";
     spec.name == "ping"
         || (spec.route == Route::Session && spec.flags.has(Flags::STALE) && !is_guarded)
+}
+
+/// Whether a command inspects, configures or stops the node, and needs none of its data.
+fn is_for_operators(spec: &Spec) -> bool {
+    let family = spec.name.split('|').next().unwrap_or_default();
+    let families = [
+        "acl", "client", "config", "latency", "raft", "shutdown", "slowlog",
+    ];
+    families.contains(&family) && spec.name != "client|tracking"
 }

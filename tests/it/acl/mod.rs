@@ -12,6 +12,7 @@
 
 mod cluster;
 mod logins;
+mod restarts;
 mod secrets;
 mod start;
 

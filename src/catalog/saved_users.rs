@@ -1,0 +1,130 @@
+//! The file `users` of a data directory: the newest users that the node has applied.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 1 | version of this layout, 1 |
+//! | 8 | a log index from which on the catalog has these users, or newer ones |
+//! | .. | the rows of the users, as a [`Change`] |
+//! | 4 | CRC-32 of all before |
+//!
+//! Numbers are little-endian. The log has the same information, so the file may be missing.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use crate::log::directory;
+
+use super::{Catalog, Change, Row, Table};
+
+const FILE: &str = "users";
+const LAYOUT: u8 = 1;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedUsers {
+    pub index: u64,
+    image: Vec<u8>,
+}
+
+impl SavedUsers {
+    /// O(users).
+    pub fn of(catalog: &Catalog, index: u64) -> SavedUsers {
+        let row = |(name, value): (&[u8], &[u8])| Row::put(Table::Users, name, value.to_vec());
+        let change = Change {
+            begins: false,
+            rows: catalog.rows_of(Table::Users).map(row).collect(),
+        };
+        let image = change.to_bytes();
+        SavedUsers { index, image }
+    }
+
+    /// Equal for equal users, and never 0.
+    pub fn digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.image).max(1)
+    }
+
+    /// A catalog with these users and nothing else.
+    pub fn to_catalog(&self) -> Option<Catalog> {
+        Catalog::from_image(&self.image).ok()
+    }
+
+    /// `None` if the file is missing or unusable. Blocks.
+    pub fn read(directory: &Path) -> Option<SavedUsers> {
+        let path = directory.join(FILE);
+        let read = fs::read(&path).and_then(|bytes| {
+            let damaged = || io::Error::other("damaged, or written by a later release");
+            SavedUsers::decode(&bytes).ok_or_else(damaged)
+        });
+        if let Err(error) = &read
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!("ignoring {}: {error}", path.display());
+        }
+        read.ok()
+    }
+
+    /// Replaces the file durably. Blocks.
+    ///
+    /// # Errors
+    /// As the disk. The older file is then removed, which needs no space: it would revive revoked credentials.
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        directory::replace_file(directory, FILE, &self.encode()).inspect_err(|_| {
+            // Best effort: the caller writes again.
+            let _ = fs::remove_file(directory.join(FILE)).and_then(|()| directory::sync(directory));
+        })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = [&[LAYOUT][..], &self.index.to_le_bytes(), &self.image].concat();
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<SavedUsers> {
+        let (bytes, checksum) = bytes.split_last_chunk()?;
+        let (index, image) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        (crc32fast::hash(bytes) == u32::from_le_bytes(*checksum)).then(|| SavedUsers {
+            index: u64::from_le_bytes(*index),
+            image: image.to_vec(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::User;
+
+    fn saved() -> (Catalog, SavedUsers) {
+        let (mut catalog, mut change) = (Catalog::default(), Change::default());
+        change.put_user(&User::new(b"alice", 3, false));
+        catalog.make(change).unwrap();
+        let saved = SavedUsers::of(&catalog, 7);
+        (catalog, saved)
+    }
+
+    #[test]
+    fn users_round_trip_and_any_damage_is_detected() {
+        let (catalog, saved) = saved();
+        let bytes = saved.encode();
+        assert_eq!(SavedUsers::decode(&bytes).as_ref(), Some(&saved));
+        assert_eq!(saved.to_catalog(), Some(catalog));
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!(SavedUsers::decode(&flipped), None);
+            assert_eq!(SavedUsers::decode(&bytes[..at]), None);
+        }
+    }
+
+    #[test]
+    fn a_failed_write_leaves_no_older_users() {
+        let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
+        let directory = directory.path();
+        saved.write(directory).unwrap();
+        assert_eq!(SavedUsers::read(directory).as_ref(), Some(&saved));
+        fs::create_dir(directory.join("users.partial")).unwrap();
+        saved.write(directory).unwrap_err();
+        assert_eq!(SavedUsers::read(directory), None);
+    }
+}

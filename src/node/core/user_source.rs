@@ -1,0 +1,191 @@
+//! Which users a core authenticates against.
+//!
+//! A restarted member applies the log after its checkpoint only when a leader says what is committed. Until then its
+//! catalog may hold revoked credentials. So the node saves its users whenever they change ([`SavedUsers`]), and uses
+//! those until the catalog has reached them.
+//!
+//! Invariants
+//! - A core sends no reply between applying a change of users and its save, unless the disk takes longer than
+//!   [`USERS_SAVE_HOLD_MS`].
+//! - Without saved users, a node knows none until it has applied its first read index.
+
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::acl::Users;
+use crate::catalog::Catalog;
+use crate::catalog::saved_users::SavedUsers;
+use crate::clock;
+use crate::command::users;
+use crate::limits::{USERS_SAVE_HOLD_MS, USERS_SAVE_RETRY_MS};
+use crate::rt;
+
+/// The saved users, as the cores of a node share them.
+pub struct UserFile {
+    directory: PathBuf,
+    /// What it held at startup, with the log index.
+    at_start: Option<(u64, Arc<Users>)>,
+    /// The digest of the users than which the disk has no older ones; 0 during a write.
+    digest: AtomicU64,
+}
+
+impl UserFile {
+    /// Blocks.
+    pub fn open(directory: &Path) -> Arc<UserFile> {
+        let saved = SavedUsers::read(directory);
+        let at_start = { saved.as_ref() }
+            .and_then(|saved| Some((saved.index, users(&saved.to_catalog()?).clone())));
+        let digest = saved.map_or(0, |saved| saved.digest());
+        Arc::new(UserFile {
+            directory: directory.to_owned(),
+            at_start,
+            digest: AtomicU64::new(digest),
+        })
+    }
+
+    fn has(&self, digest: u64) -> bool {
+        self.digest.load(Ordering::Acquire) == digest
+    }
+}
+
+enum Source {
+    /// The catalog may be older than what the node had applied, and nothing is saved.
+    Unknown,
+    /// The saved users, until the shard has applied this index.
+    Saved(u64, Arc<Users>),
+    Catalog,
+}
+
+/// One core's source of users.
+pub struct UserSource {
+    source: Source,
+    /// The first read index has been delivered: the catalog is current once the shard has no backlog.
+    is_delivered: bool,
+    /// `None` on a witness, and on a simulated disk.
+    file: Option<Arc<UserFile>>,
+    /// The digest of the users whose save holds back replies, and the deadline on the steady clock.
+    hold: Option<(u64, u64)>,
+    /// Used on the core of shard 0.
+    writer: Rc<Writer>,
+}
+
+impl UserSource {
+    /// A witness takes its users from its configuration.
+    pub fn new(file: Option<Arc<UserFile>>, is_witness: bool) -> UserSource {
+        let file = file.filter(|_| !is_witness);
+        let source = match file.as_ref().and_then(|file| file.at_start.clone()) {
+            _ if is_witness => Source::Catalog,
+            Some((index, users)) => Source::Saved(index, users),
+            None => Source::Unknown,
+        };
+        UserSource {
+            source,
+            is_delivered: false,
+            file,
+            hold: None,
+            writer: Rc::default(),
+        }
+    }
+
+    #[inline]
+    pub fn is_catalog(&self) -> bool {
+        matches!(self.source, Source::Catalog)
+    }
+
+    /// The saved users, while they are newer than the catalog's.
+    pub fn saved(&self) -> Option<&Arc<Users>> {
+        match &self.source {
+            Source::Saved(_, users) => Some(users),
+            _ => None,
+        }
+    }
+
+    pub fn first_read_index_delivered(&mut self) {
+        self.is_delivered = true;
+    }
+
+    /// Switches to the catalog if it is current. Returns whether it did just now. A recovered cluster may have a
+    /// shorter log, so the saved index alone is not enough.
+    pub fn advance(&mut self, applied_index: u64, has_backlog: bool) -> bool {
+        let is_current = match self.source {
+            Source::Catalog => return false,
+            Source::Saved(index, _) if applied_index >= index => true,
+            _ => self.is_delivered && !has_backlog,
+        };
+        if is_current {
+            self.source = Source::Catalog;
+        }
+        is_current
+    }
+
+    /// Has the users of `catalog` saved, by this core if it `writes`. Holds its replies meanwhile if it `holds`.
+    pub fn save(&mut self, catalog: &Catalog, index: u64, writes: bool, holds: bool) {
+        let Some(file) = &self.file else { return };
+        let saved = SavedUsers::of(catalog, index);
+        let until_ms = clock::steady_ms() + USERS_SAVE_HOLD_MS;
+        let until_ms = self.hold.map_or(until_ms, |(_, earlier_ms)| earlier_ms);
+        self.hold = holds.then(|| (saved.digest(), until_ms));
+        if writes && !file.has(saved.digest()) {
+            file.digest.store(0, Ordering::Release);
+            self.writer.next.replace(Some(saved));
+            if !self.writer.is_running.replace(true) {
+                rt::spawn(self.writer.clone().run(file.clone()));
+            }
+        }
+    }
+
+    /// Whether replies have to wait for a save.
+    #[inline]
+    pub fn holds_replies(&mut self) -> bool {
+        if let (Some((digest, until_ms)), Some(file)) = (self.hold, &self.file)
+            && (file.has(digest) || clock::steady_ms() >= until_ms)
+        {
+            self.hold = None;
+        }
+        self.is_holding()
+    }
+
+    /// What [`UserSource::holds_replies`] last returned.
+    #[inline]
+    pub fn is_holding(&self) -> bool {
+        self.hold.is_some()
+    }
+}
+
+/// Writes the file, one version at a time, and skips those that are outdated by then.
+#[derive(Default)]
+struct Writer {
+    next: RefCell<Option<SavedUsers>>,
+    is_running: Cell<bool>,
+}
+
+impl Writer {
+    async fn run(self: Rc<Self>, file: Arc<UserFile>) {
+        let mut has_failed = false;
+        while let Some(saved) = self.next.take() {
+            let directory = file.directory.clone();
+            let (result, saved) =
+                rt::file::blocking(move || (saved.write(&directory), saved)).await;
+            if self.next.borrow().is_some() {
+                continue;
+            }
+            // After a failure there is no file, and so no older users either.
+            file.digest.store(saved.digest(), Ordering::Release);
+            if let Err(error) = result {
+                if !std::mem::replace(&mut has_failed, true) {
+                    tracing::warn!(
+                        "cannot save the users: {error}; until that works, a restart accepts logins only once \
+                         the cluster has a leader"
+                    );
+                }
+                self.next.replace(Some(saved));
+                rt::sleep(Duration::from_millis(USERS_SAVE_RETRY_MS)).await;
+            }
+        }
+        self.is_running.set(false);
+    }
+}

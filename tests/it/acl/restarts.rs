@@ -1,0 +1,96 @@
+//! A member that restarts without its peers revives no credentials.
+
+use crate::kit::{Cluster, Connection, PATIENCE, Value, bulk, eventually, integer, ok};
+
+fn open(cluster: &Cluster, node: usize) -> Connection {
+    cluster.await_some("it accepts", |cluster| {
+        cluster.entrance(node).open(PATIENCE).ok()
+    })
+}
+
+fn log_in(cluster: &Cluster, node: usize, password: &str) -> Connection {
+    cluster.await_some("the password works", |cluster| {
+        let mut connection = open(cluster, node);
+        (connection.ask(&format!("AUTH {password}")) == ok()).then_some(connection)
+    })
+}
+
+#[test]
+fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[3, 1, 1]);
+    cluster.begin(3);
+    let mut admin = cluster.connect(0);
+    for request in [
+        "SET k v",
+        "CONFIG SET requirepass old",
+        "ACL SETUSER gone on >pw ~* +@all",
+        "ACL SETUSER narrowed on >pw ~* +@all",
+        "SAVE",
+        "CONFIG SET requirepass new",
+        "ACL SETUSER narrowed resetkeys ~other",
+    ] {
+        assert_eq!(admin.ask(request), ok(), "{request}");
+    }
+    // Node 1 has no checkpoint.
+    let mut other = log_in(&cluster, 1, "new");
+    assert_eq!(admin.ask("ACL DELUSER gone"), integer(1));
+    cluster.kill(0);
+    eventually("it has applied the deletion", || {
+        other.ask("ACL GETUSER gone") == Value::Nil
+    });
+    cluster.kill(1);
+    cluster.kill(2);
+
+    for node in [0, 1] {
+        cluster.start(node, &[]);
+        for request in ["AUTH old", "AUTH gone pw"] {
+            let reply = open(&cluster, node).ask(request);
+            assert!(reply.is_error("WRONGPASS"), "{request}: {reply:?}");
+        }
+        let mut operator = log_in(&cluster, node, "new");
+        assert_eq!(operator.ask("CONFIG SET maxclients 99"), ok());
+        let stale = operator.ask("WITH CONSISTENCY stale GET k");
+        match node {
+            0 => assert_eq!(stale, bulk("v")),
+            _ => assert!(stale.is_error("LOADING"), "{stale:?}"),
+        }
+        let mut narrowed = log_in(&cluster, node, "narrowed pw");
+        let script = "WITH CONSISTENCY stale EVAL_RO return(redis.call('get','k')) 0";
+        assert!(narrowed.ask(script).is_error("LOADING"));
+        assert!(narrowed.ask("GET k").is_error("NOPERM"));
+        cluster.kill(node);
+    }
+
+    // The log takes over again.
+    (0..2).for_each(|node| cluster.start(node, &[]));
+    let mut operator = log_in(&cluster, 0, "new");
+    eventually("there is a leader", || {
+        operator.ask("CONFIG SET requirepass newest") == ok()
+    });
+    (0..2).for_each(|node| drop(log_in(&cluster, node, "newest")));
+}
+
+#[test]
+fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
+    let Some(mut cluster) = Cluster::apart(2, 1, &[]) else {
+        return;
+    };
+    cluster.begin(2);
+    assert_eq!(cluster.connect(0).ask("CONFIG SET requirepass pw"), ok());
+    (0..2).for_each(|node| cluster.kill(node));
+    let remote = cluster.entrance(1).at(cluster.address(0).parse().unwrap());
+    let auth = |cluster: &Cluster| {
+        cluster.await_some("a reply", |_| {
+            remote.open(PATIENCE).ok()?.call(&["AUTH", "pw"]).ok()
+        })
+    };
+    cluster.start(0, &[]);
+    assert_eq!(auth(&cluster), ok());
+    cluster.kill(0);
+
+    std::fs::write(cluster.directory(0).join("users"), "damaged").unwrap();
+    cluster.start(0, &[]);
+    assert!(auth(&cluster).is_error("LOADING"));
+    cluster.start(1, &[]);
+    eventually("it knows its users", || auth(&cluster) == ok());
+}
