@@ -4,6 +4,9 @@
 //! group, once it has heard of as many nodes as are expected. The others hear of it when they are sent its log. Every other
 //! node asks to be admitted, again and again, until it is told that it was, or sees itself among the voters:
 //! whatever fails in between, the next attempt finishes it.
+//!
+//! A node asks for a vote only until its first join has finished, which the meta store records. After that its role is
+//! the operator's decision: a restart updates at most its address and zone.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -32,6 +35,9 @@ use super::{membership_rpc, removal, rpc, withheld_vote};
 
 /// Key of the node's id in the meta store.
 pub const NODE_ID: &str = "node-id";
+
+/// Key of whether this node's first join is unfinished: one byte, 1 if so.
+const JOINING: &str = "joining";
 
 /// Key of whether this node is a witness: one byte, 1 if so.
 const WITNESS: &str = "witness";
@@ -247,15 +253,23 @@ pub struct Preference {
     pub names_group: bool,
     /// It is not to be promoted.
     pub is_learner: bool,
+    /// It has joined before, and stays a voter or a learner.
+    pub keeps_role: bool,
 }
 
 impl Preference {
-    pub fn of(config: &Config) -> Preference {
+    pub fn of(config: &Config, meta: &Meta, is_new: bool) -> Preference {
+        let is_joining = is_new || is_join_unfinished(meta);
         Preference {
+            keeps_role: !is_joining || Beginning::of(config) == Beginning::Alone,
             names_group: !config.join().is_empty(),
             is_learner: config.joins_as_learner(),
         }
     }
+}
+
+fn is_join_unfinished(meta: &Meta) -> bool {
+    meta.get(JOINING).is_some_and(|byte| byte == [1])
 }
 
 /// What handles partitioning (`node/groups`).
@@ -295,9 +309,21 @@ impl Cluster {
     /// Brings this node to where it is to be, however long that takes.
     async fn settle(self: Rc<Self>, beginning: Beginning) {
         let mut tries = 0;
+        self.record_joining(!self.preference.keeps_role).await;
         self.try_to_settle(&beginning, &mut tries).await;
+        if self.rpc.group.state().role != Role::Down {
+            self.record_joining(false).await;
+        }
         if let Some(finder) = &self.finder {
             finder.calm();
+        }
+    }
+
+    async fn record_joining(&self, is_joining: bool) {
+        if is_join_unfinished(&self.meta) != is_joining
+            && let Err(error) = self.meta.put(JOINING, vec![is_joining.into()]).await
+        {
+            tracing::warn!("cannot persist the join state: {error}");
         }
     }
 
@@ -307,7 +333,7 @@ impl Cluster {
             let is_pending = self.rpc.group.state().role == Role::Learner;
             self.is_new && self.preference.is_learner && is_pending
         };
-        while !self.is_settled(beginning) || awaits_answer() {
+        while !self.is_settled() || awaits_answer() {
             let taken_in = match beginning {
                 Beginning::Found(expected) => self.begin_among_found(*expected, *tries).await,
                 Beginning::Alone => self.ask_for_a_place(&[]).await,
@@ -319,7 +345,7 @@ impl Cluster {
                 return;
             }
             *tries += 1;
-            if *tries % TELL_EVERY == TELL_FIRST && !self.is_settled(beginning) {
+            if *tries % TELL_EVERY == TELL_FIRST && !self.is_settled() {
                 let why = self.unheard.take();
                 let why = why.map_or_else(String::new, |why| format!(": {why}"));
                 tracing::info!("still waiting to join the cluster{why}");
@@ -329,11 +355,11 @@ impl Cluster {
     }
 
     /// Whether this node is a member at its address; one that is to be a voter, a voter.
-    fn is_settled(&self, beginning: &Beginning) -> bool {
+    fn is_settled(&self) -> bool {
         let state = self.rpc.group.state();
         let own = |one: &MemberState| {
             let is_voter = one.is_voter || one.leaves_for.is_some();
-            let is_content = self.preference.is_learner || *beginning == Beginning::Alone;
+            let is_content = self.preference.is_learner || self.preference.keeps_role;
             one.member == self.own && (is_voter || is_content)
         };
         state.role == Role::Down || state.members.iter().any(own)
@@ -389,7 +415,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks the leader, as far as it is known here, then `others`, to make this node a voter at its
+    /// Asks the leader, as far as it is known here, then `others`, to make this node a member at its
     /// address. Answers whether that was done.
     pub(super) async fn ask_for_a_place(&self, others: &[NodeAddress]) -> bool {
         let request = candidacy(&self.own, self.is_new, self.preference);
@@ -424,7 +450,7 @@ impl Cluster {
         false
     }
 
-    /// Makes a node a voter at its address, on the leader. Where a new one is at the address of another, that has
+    /// Makes a node a member at its address, on the leader. Where a new one is at the address of another, that has
     /// lost its data, id and all: it goes.
     pub async fn admit(&self, node: Member, is_new: bool, preference: Preference) -> Bytes {
         if let Some(address) = self.other_group_of(&node) {
@@ -480,7 +506,8 @@ impl Cluster {
         let is_voter = |id: u64| state.voters.iter().any(|voter| voter.id == id);
         let replaces_voter = known.is_none() && before.is_some_and(|before| is_voter(before.id));
         // A bootstrap demotes nodes before it splits them off.
-        let stays_learner = preference.is_learner || is_forming && known.is_some();
+        let stays_learner =
+            preference.is_learner || (is_forming || preference.keeps_role) && known.is_some();
         match before {
             Some(before) if known.is_none() => {
                 tracing::info!(

@@ -1,6 +1,7 @@
 //! Several nodes as one: real processes, real faults.
 //!
 //! - `start`: how a cluster begins, grows, shrinks and comes back.
+//! - `roles`: a member stays the voter or learner that the operator made it.
 //! - `strangers`: who is not taken in, and what both sides say.
 //! - `commands`: any node takes any command.
 //! - `blocking`: clients that wait for keys, on any node.
@@ -55,6 +56,7 @@ mod queues;
 mod reboots;
 mod recover;
 mod registers;
+mod roles;
 mod script_messages;
 mod secrets;
 mod soak;

@@ -1,0 +1,78 @@
+//! A member stays the voter or learner that the operator made it.
+
+use std::time::Duration;
+
+use crate::kit::{Cluster, Value, ok, shown};
+
+/// Waits until `node` serves at its present address, and checks that it does not become a voter.
+fn expect_learner(cluster: &Cluster, node: usize) {
+    cluster.await_some("the node serves at its address", |cluster| {
+        let peers = shown(&cluster.ask(0, "RAFT PEERS")?);
+        let serves = cluster.ask(node, "GET absent") == Some(Value::Nil);
+        (serves && peers.contains(&cluster.address(node))).then_some(())
+    });
+    // No event shows that a request is never made. A node that wants a vote asks five times in this time.
+    std::thread::sleep(Duration::from_secs(1));
+    let id = cluster.field(node, "raft_node_id");
+    assert_eq!(cluster.field(0, "raft_learners"), id);
+}
+
+#[test]
+fn a_learner_stays_one_across_restarts() {
+    let mut cluster = Cluster::together(2, 1, &[]);
+    cluster.begin(1);
+    let first = cluster.address(0);
+    let join = ["--join", &first];
+    cluster.start(1, &join);
+    cluster.wait_for_all(2);
+    let change = |cluster: &Cluster, line: &str| {
+        let line = line.replace('%', &cluster.address(1));
+        cluster.await_some(&line, |cluster| {
+            (cluster.ask(0, &line)? == ok()).then_some(())
+        });
+    };
+    change(&cluster, "RAFT DEMOTE %");
+    expect_learner(&cluster, 1);
+
+    cluster.kill(1);
+    cluster.start(1, &join);
+    expect_learner(&cluster, 1);
+
+    // At another address, and with the flags of a bootstrap.
+    cluster.kill(1);
+    cluster.move_port(1);
+    cluster.start(1, &["--cluster-peers", &cluster.peers(2)]);
+    expect_learner(&cluster, 1);
+
+    change(&cluster, "RAFT REMOVEPEER %");
+    cluster.stop(1);
+    cluster.start(1, &join);
+    change(&cluster, "RAFT ADDPEER % LEARNER");
+    expect_learner(&cluster, 1);
+}
+
+#[test]
+fn an_interrupted_join_is_completed_after_a_restart() {
+    let mut cluster = Cluster::together(4, 1, &[]);
+    cluster.begin(1);
+    let first = cluster.address(0);
+    let witness = ["--join", &first, "--witness", "yes"];
+    let await_voters = |cluster: &Cluster, count: usize| {
+        cluster.await_some("the voters", |cluster| {
+            (cluster.field(0, "raft_voters").split(',').count() == count).then_some(())
+        });
+    };
+    cluster.start(1, &witness);
+    await_voters(&cluster, 2);
+    // A second witness gets no vote beside a single data node.
+    cluster.start(2, &witness);
+    cluster.await_some("a learner with a log", |cluster| {
+        let is_learner = cluster.field(2, "raft_role") == "learner";
+        (is_learner && cluster.number(2, "raft_synced_index") > 0).then_some(())
+    });
+    cluster.stop(2);
+    cluster.start(3, &witness[..2]);
+    await_voters(&cluster, 3);
+    cluster.start(2, &witness);
+    await_voters(&cluster, 4);
+}
