@@ -93,3 +93,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write or list backups"
+
+      - alert: QuorateBackupInFuture
+        expr: quorate_backup_future_files > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup of {{ $labels.instance }} is dated in the future"

@@ -3,6 +3,7 @@
 //! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. The backup
 //! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
 //! make one between them. The leader makes it; another node takes over if the leader has not.
+//! A backup that is dated in the future is reported, and otherwise ignored.
 //! Each group of a partitioned cluster has a location of its own (`backup_store/groups.rs`).
 
 use std::sync::{Arc, Condvar};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
 
-use crate::backup_store::{self, Copied, Location};
+use crate::backup_store::{self, Copied, Location, Stored};
 use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
@@ -176,16 +177,11 @@ impl BackupScheduler {
         let now_s = clock::now_ms() / 1000;
         let begun_s = now_s - now_s % plan.every_s;
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
-        if let Some(newest) = location.newest()? {
-            // It may be from before a restart, or another node's.
-            let info = &mut self.state.lock().info;
-            if newest.begun_s * 1000 > info.last_ms {
-                (info.last_ms, info.last_bytes) = (newest.begun_s * 1000, newest.bytes);
-            }
-            if newest.begun_s >= begun_s {
-                info.trouble = None;
-                return Ok(next);
-            }
+        let stored = location.dated()?;
+        let newest = self.observe(&stored, now_s, begun_s + plan.every_s);
+        if newest.is_some_and(|newest| newest.begun_s >= begun_s) {
+            self.state.lock().info.trouble = None;
+            return Ok(next);
         }
         if deferred.period_s != begun_s {
             let late_s = (plan.every_s / 4).min(LATE_MAX_S);
@@ -209,6 +205,30 @@ impl BackupScheduler {
         Ok(Duration::ZERO)
     }
 
+    /// Records what the location holds, also from before a restart or from other nodes. Returns the newest backup
+    /// that is dated before the end of this period, and not in the future.
+    fn observe<'s>(&self, stored: &'s [Stored], now_s: u64, end_s: u64) -> Option<&'s Stored> {
+        let (future, past): (Vec<_>, Vec<_>) = stored.iter().partition(|one| one.is_future(now_s));
+        let info = &mut self.state.lock().info;
+        let reported = std::mem::replace(&mut info.future_files, future.len() as u64);
+        if let Some(latest) = future.last().filter(|_| info.future_files > reported) {
+            tracing::warn!(
+                "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
+                 clocks, then rename or delete it",
+                backup_store::name(latest.begun_s)
+            );
+        }
+        if info.last_ms / 1000 > now_s {
+            // The clock was set back.
+            (info.last_ms, info.last_bytes) = (0, 0);
+        }
+        let newest = past.into_iter().rfind(|one| one.begun_s < end_s)?;
+        if newest.begun_s * 1000 > info.last_ms {
+            (info.last_ms, info.last_bytes) = (newest.begun_s * 1000, newest.bytes);
+        }
+        Some(newest)
+    }
+
     fn copy(&self, location: &Location, name: &str, slots: SlotRange) -> Result<Copied, String> {
         let (asked, given) = bounded(1);
         let mut state = self.state.lock();
@@ -219,5 +239,27 @@ impl BackupScheduler {
         drop(state);
         let given = given.recv().map_err(|_| "the node has stopped")?;
         location.write(name, PipeReader::from(given?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_a_fast_clock_is_not_the_newest_after_the_clock_is_set_back() {
+        let scheduler = BackupScheduler::default();
+        let stored = [1000, 1100, 9000].map(|begun_s| Stored { begun_s, bytes: 1 });
+        for (now_s, end_s, newest_s, future_files) in [
+            (9000, 9060, 9000, 0),
+            // A small skew is not reported, and covers no earlier period either.
+            (1050, 1060, 1000, 1),
+            (1050, 86_400, 1100, 1),
+        ] {
+            let newest = scheduler.observe(&stored, now_s, end_s).unwrap();
+            let info = &scheduler.state.lock().info;
+            assert_eq!((newest.begun_s, info.last_ms), (newest_s, newest_s * 1000));
+            assert_eq!(info.future_files, future_files);
+        }
     }
 }

@@ -10,9 +10,10 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
+use crate::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use crate::slot::SlotRange;
 
-use super::Location;
+use super::{Location, name};
 
 /// The auxiliary field with the slots of a group's snapshot. It is the first; a snapshot of all slots has none.
 pub const SLOTS_FIELD: &str = "quorate-slots";
@@ -59,6 +60,14 @@ pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> 
     Ok(missing)
 }
 
+/// The backups that a restore takes from a location.
+pub struct Newest {
+    /// One for each group, in slot order.
+    pub paths: Vec<PathBuf>,
+    /// Those that were skipped because they are dated in the future.
+    pub future: Vec<PathBuf>,
+}
+
 impl Location {
     /// Where the backups of the group with these slots are.
     pub fn of_group(&self, slots: SlotRange) -> Location {
@@ -75,18 +84,25 @@ impl Location {
         }
     }
 
-    /// The newest backup of each group, in slot order. One that shares slots with a newer one is from before a split,
-    /// and is left out, so slots may be missing.
+    /// The newest backup of each group. One that shares slots with a newer one is from before a split, and is left
+    /// out, so slots may be missing. Those dated after `now_s` are skipped, unless there are no others.
     ///
     /// # Errors
     /// The location cannot be listed.
-    pub fn newest_of_each_group(&self) -> Result<Vec<PathBuf>, String> {
+    pub fn newest_of_each_group(&self, now_s: u64) -> Result<Newest, String> {
         let names = self.list()?.into_keys();
         let groups =
             names.filter_map(|name| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok());
-        let mut newest = Vec::new();
+        let mut all = Vec::new();
         for slots in groups.chain([SlotRange::ALL]) {
-            newest.extend(self.of_group(slots).backups()?.pop().zip(Some(slots)));
+            let names = self.of_group(slots).backups()?;
+            all.extend(names.into_iter().map(|name| (name, slots)));
+        }
+        let latest = name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
+        let (mut newest, mut future): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(name, _)| *name <= latest);
+        if newest.is_empty() {
+            newest.append(&mut future);
         }
         // Within one second, the smaller range is the later one.
         newest.sort_by_key(|(name, slots)| (Reverse(name.clone()), slots.count()));
@@ -98,13 +114,15 @@ impl Location {
         }
         chosen.sort_by_key(|(_, slots)| slots.start);
         let path = |(name, slots): &(String, SlotRange)| self.of_group(*slots).path(name);
-        Ok(chosen.iter().map(path).collect())
+        Ok(Newest {
+            paths: chosen.iter().map(path).collect(),
+            future: future.iter().map(path).collect(),
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::name;
     use super::*;
 
     fn range(text: &str) -> SlotRange {
@@ -133,7 +151,9 @@ mod tests {
             std::fs::write(&path, "").unwrap();
             path
         };
-        let newest = || location.newest_of_each_group().unwrap();
+        let newest = || location.newest_of_each_group(30).unwrap().paths;
+        let future = vec![add("0-99", 1_000_000)];
+        assert_eq!(newest(), future);
         let whole = vec![add("0-16383", 10)];
         assert_eq!(newest(), whole);
         let mut groups = vec![add("100-16383", 10)];
@@ -143,5 +163,6 @@ mod tests {
         // The cluster was restored as one group.
         let whole = vec![add("0-16383", 30)];
         assert_eq!(newest(), whole);
+        assert_eq!(location.newest_of_each_group(30).unwrap().future, future);
     }
 }

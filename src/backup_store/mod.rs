@@ -14,6 +14,7 @@
 //! Invariants
 //! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
 //! - Only older backups are removed, and the remains of attempts that failed before them.
+//! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
 //! - Every call blocks, so nothing here runs on a serving core.
 //!
 //! Not done here: scheduling (`assembly/backup_scheduler.rs`, or whoever runs `quorate backup`).
@@ -34,13 +35,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
+use crate::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
 use bucket::Bucket;
 use file::{BUSY, LocalFile, PARTIAL};
 
 pub use copy::{Copied, copy};
 pub use file::{Access, Target};
-pub use groups::{SLOTS_FIELD, missing_slots, parse_slots};
+pub use groups::{Newest, SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::Metadata;
 pub use output::Output;
 
@@ -61,6 +63,13 @@ pub struct Stored {
     /// When it began, Unix time in seconds.
     pub begun_s: u64,
     pub bytes: u64,
+}
+
+impl Stored {
+    /// Whether a wrong clock has dated it, or `now_s` is wrong.
+    pub fn is_future(&self, now_s: u64) -> bool {
+        self.begun_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
+    }
 }
 
 /// A folder, or what lies in a bucket under one name.
@@ -178,15 +187,16 @@ impl Location {
         Ok(names.filter(|name| is_backup(name)).collect())
     }
 
-    /// The newest backup whose name is a date.
+    /// The backups whose names are dates, the oldest first.
     ///
     /// # Errors
     /// The place cannot be looked at.
-    pub fn newest(&self) -> Result<Option<Stored>, String> {
-        Ok(self.list()?.into_iter().rev().find_map(|(name, bytes)| {
+    pub fn dated(&self) -> Result<Vec<Stored>, String> {
+        let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
             let begun_s = parse_date(name.strip_prefix(BEGIN)?.strip_suffix(END)?)?;
             Some(Stored { begun_s, bytes })
-        }))
+        });
+        Ok(dated.collect())
     }
 
     fn list(&self) -> Result<Listing, String> {
@@ -253,13 +263,14 @@ impl Location {
         copied.map_err(|why| format!("{}: {why}", self.path(name).display()))
     }
 
-    /// Leaves the newest `count` backups, and all else that is there. The one just `made` stays even if others
-    /// have later dates.
+    /// Leaves the newest `count` backups up to the one just `made`, and all else that is there. Those with later
+    /// dates do not count.
     ///
     /// # Errors
     /// One cannot be removed.
     pub fn keep(&self, count: usize, made: &str) -> Result<(), String> {
-        let backups = self.backups()?;
+        let mut backups = self.backups()?;
+        backups.retain(|name| name.as_str() <= made);
         let (gone, kept) = backups.split_at(backups.len().saturating_sub(count));
         let is_left_over = |name: &&String| {
             let whole = name
@@ -270,7 +281,6 @@ impl Location {
         let files = self.list()?;
         let left_over = files.keys().filter(is_left_over);
         gone.iter()
-            .filter(|name| *name != made)
             .chain(left_over)
             .try_for_each(|name| match self {
                 Location::Folder(folder) => fs::remove_file(folder.join(name))
@@ -371,6 +381,18 @@ mod tests {
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
         assert_eq!(location.backups().unwrap(), names[2..4]);
+    }
+
+    #[test]
+    fn later_dates_displace_no_backup() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = [10, 20, 30, 1_000_000, 2_000_000].map(name);
+        for name in &names {
+            fs::write(folder.path().join(name), "").unwrap();
+        }
+        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
+        location.keep(2, &names[2]).unwrap();
+        assert_eq!(location.backups().unwrap(), names[1..]);
     }
 
     #[test]

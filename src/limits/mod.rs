@@ -43,6 +43,10 @@ pub const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// little enough for one log entry, much enough that nobody waits for each.
 pub const RDB_PART_BYTES: usize = 1024 * 1024;
 
+/// How far ahead of this machine's clock a backup may be dated, in seconds. Nodes that share a location differ by far
+/// less; a later date comes from a wrong clock, and says nothing about the backup's age.
+pub const BACKUP_CLOCK_SKEW_S_MAX: u64 = 300;
+
 /// Largest count in one request's array, as Redis 7. The query buffer limit is reached long before.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 

@@ -402,6 +402,7 @@ fn backups(page: &mut Page, snapshot: &Snapshot) {
         ("interval_seconds", "The backup-every setting.", backup.every_s),
         ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
         ("last_status", "0 while this node fails to write or list backups, else 1.", backup.trouble.is_none().into()),
+        ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_files),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
     for (name, help, value) in gauges {

@@ -193,6 +193,7 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
             .flag("backup_in_progress", backup.is_running)
             .add("backup_last_time", backup.last_ms / 1000)
             .add("backup_last_bytes", backup.last_bytes)
+            .add("backup_future_files", backup.future_files)
             .add("backup_last_status", ok(backup.trouble.is_some()))
             .add(
                 "backup_trouble",

@@ -172,6 +172,8 @@ pub struct BackupInfo {
     /// When the newest one in `backup-dir` was made, by any node, Unix ms; 0: none is known.
     pub last_ms: u64,
     pub last_bytes: u64,
+    /// Backups in `backup-dir` that are dated in the future.
+    pub future_files: u64,
     /// `backup-every`.
     pub every_s: u64,
     /// What is in the way of the next one, or of removing older ones.

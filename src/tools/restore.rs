@@ -7,6 +7,7 @@ use clap::Command;
 
 use crate::backup_store::{Location, Metadata, missing_slots};
 use crate::catalog::Catalog;
+use crate::clock;
 use crate::limits::DATABASES;
 use crate::resp_client::{Endpoint, Reply};
 use crate::slot::SlotRange;
@@ -124,15 +125,19 @@ fn locate(word: &str) -> Result<Vec<PathBuf>, String> {
         return Ok(vec![word.into()]);
     }
     let location = Location::at(word)?;
-    let newest = location.newest_of_each_group()?;
-    if newest.is_empty() {
+    let newest = location.newest_of_each_group(clock::now_ms() / 1000)?;
+    if newest.paths.is_empty() {
         return Err(format!("{word}: no backup found"));
     }
-    for path in &newest {
+    for path in &newest.future {
+        let path = path.display();
+        errln!("skipping {path}: it is dated in the future; name the file to restore it");
+    }
+    for path in &newest.paths {
         let name = path.strip_prefix(location.path("")).unwrap_or(path);
         outln!("restoring {}", name.display());
     }
-    Ok(newest)
+    Ok(newest.paths)
 }
 
 fn apply_metadata(

@@ -50,6 +50,46 @@ fn a_node_keeps_backups() {
 }
 
 #[test]
+fn a_backup_dated_in_the_future_is_reported_and_displaces_none() {
+    let home = tempfile::tempdir().unwrap();
+    let [data, backups, restored] =
+        ["data", "backups", "restored"].map(|name| home.path().join(name));
+    let future = [
+        "quorate-29990101T000000Z.rdb",
+        "quorate-29990102T000000Z.rdb",
+    ];
+    std::fs::create_dir(&backups).unwrap();
+    for name in future {
+        std::fs::write(backups.join(name), "only its name matters").unwrap();
+    }
+    let schedule = ["--backup-every", "1", "--backup-keep", "2"];
+    let args = [&["--backup-dir", text(&backups)][..], &schedule].concat();
+    let mut node = Node::start(&data, &args);
+    let mut ours = node.connect();
+    assert_eq!(ours.ask("SET key value"), ok());
+    let mut seen = BTreeSet::new();
+    eventually("backups come and go", || {
+        seen.append(&mut names(&backups));
+        seen.len() > future.len() + 3
+    });
+    let info = ours.ask("INFO").text();
+    let number = |name| field(&info, name).unwrap().parse::<u64>().unwrap();
+    assert!(
+        (1..32_000_000_000).contains(&number("backup_last_time")),
+        "{info}"
+    );
+    assert_eq!(number("backup_future_files"), 2);
+    assert!(node.stop().contains("is dated in the future"));
+    let left = names(&backups);
+    assert!(future.iter().all(|name| left.contains(*name)), "{left:?}");
+    assert!((4..=5).contains(&left.len()), "{left:?}");
+
+    quorate(&["restore", text(&backups), "--dir", text(&restored)]).expect_done();
+    let mut node = Node::start(&restored, &[]);
+    assert_eq!(node.connect().ask("GET key"), bulk("value"));
+}
+
+#[test]
 fn trouble_with_backups_is_told() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("file");

@@ -122,7 +122,14 @@ tests:
       - {series: 'quorate_backup_interval_seconds{instance="ok"}', values: 86400x20}
       - {series: 'quorate_backup_last_age_seconds{instance="ok"}', values: 90000+60x20}
       - {series: 'quorate_backup_last_status{instance="ok"}', values: 1x15 0x5}
+      - {series: 'quorate_backup_future_files{instance="a"}', values: 1x20}
+      - {series: 'quorate_backup_future_files{instance="ok"}', values: 0x20}
     alert_rule_test:
+      - alertname: QuorateBackupInFuture
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: A backup of a is dated in the future}
       - alertname: QuorateBackupOld
         eval_time: 20m
         exp_alerts:
