@@ -18,6 +18,7 @@ use super::replicaof_thread::ReplicaofState;
 /// How the Raft core saw the cluster last.
 pub(crate) struct NodeState {
     leads: AtomicBool,
+    is_loading: AtomicBool,
     /// Its group's slots, and whether it is going to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
@@ -34,6 +35,7 @@ impl Default for NodeState {
     fn default() -> Self {
         NodeState {
             leads: AtomicBool::new(false),
+            is_loading: AtomicBool::new(true),
             slots: Mutex::default(),
             replicaof: Arc::default(),
             backups: Arc::default(),
@@ -69,6 +71,8 @@ impl NodeState {
     pub fn publish(&self, engine: &Engine, serves: bool) {
         let leads = engine.leads();
         self.users.lock().clone_from(engine.users());
+        self.is_loading
+            .store(engine.is_loading(), Ordering::Release);
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }
@@ -116,6 +120,11 @@ impl NodeState {
 
     pub fn leads(&self) -> bool {
         self.leads.load(Ordering::Acquire)
+    }
+
+    /// See [`Engine::is_loading`].
+    pub fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
     }
 
     /// The slots of this node's group.

@@ -95,7 +95,7 @@ pub use replicaof::{
     FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,
     replica_refusal,
 };
-pub use resolve::{by_full_name, resolve};
+pub use resolve::{by_full_name, by_original_name, resolve};
 pub use runner::{At, Listener, run, run_owned, run_queued, run_read};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,

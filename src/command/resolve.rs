@@ -5,7 +5,7 @@ use crate::resp::{Args, Error};
 use super::missing::missing;
 use super::secret;
 use super::spec::Spec;
-use super::table::by_name;
+use super::table::{by_name, table};
 
 /// Bytes of a name, and of the arguments, that an error repeats, as Redis.
 const ECHO_BYTES: usize = 128;
@@ -60,6 +60,15 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
         None => by_name(name),
         Some(bar) => find_subcommand(by_name(&name[..bar])?, &name[bar + 1..]),
+    }
+}
+
+/// The command of a request that the node makes itself, whatever `rename-command` says. O(commands).
+pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
+    let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
+    match spec.subcommands.is_empty() {
+        true => Some(spec),
+        false => find_subcommand(spec, args.at(1)?),
     }
 }
 

@@ -9,6 +9,7 @@ mod changes;
 mod command;
 pub mod map;
 mod node;
+mod ready;
 #[cfg(feature = "redis")]
 mod redis_traits;
 mod session;
@@ -26,7 +27,8 @@ pub use builder::Builder;
 pub use changes::Changes;
 pub use command::{Command, Replica};
 pub use map::Map;
-pub use node::{Node, Ready, start};
+pub use node::{Node, start};
+pub use ready::Ready;
 pub use session::Session;
 pub use state::State;
 pub use watch::{Event, Watch};

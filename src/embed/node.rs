@@ -3,25 +3,23 @@
 use std::fmt;
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 
 use crate::acl::Users;
 use crate::assembly::{self, Ending, Handle, Parts, Running};
 use crate::changes::group_of;
 use crate::command::Spec;
-use crate::config::Consistency;
 use crate::error::Fatal;
 use crate::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
 use crate::node::ClusterView;
 use crate::server::ConnectionEvents;
 use crate::slot::{shard_of, slot_of};
-use crate::sync::block_on;
 
 use super::builder::Builder;
 use super::changes::Changes;
+use super::ready::Ready;
 use super::session::Session;
 use super::watch::Watch;
 
@@ -130,16 +128,20 @@ impl Node {
     }
 
     /// Waits until the cluster answers through this node: it has its data, is reached by a leader
-    /// (or leads), and a read at `linearizable` works. However long that takes.
+    /// (or leads), a read at `linearizable` works, and its eventual databases are loaded. However long
+    /// that takes.
     pub fn ready(&self) -> Ready {
-        Ready {
-            call: self.probe(),
-            node: self.clone(),
-        }
+        Ready::of(self.clone())
     }
 
-    fn probe(&self) -> Call {
-        self.execute(["DBSIZE"]).at(Consistency::Linearizable)
+    /// Whether some clients get `-LOADING` although reads of the application succeed, as of a moment ago.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.0.node_state.is_loading()
+    }
+
+    /// Why the node has failed, if it has.
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.0.lifecycle.ended().and_then(Result::err)
     }
 
     /// Whether this node leads, and a quorum hears it, as it knew a moment ago. For decisions that
@@ -217,52 +219,5 @@ impl fmt::Debug for Node {
         f.debug_struct("Node")
             .field("layout", &self.0.layout)
             .finish_non_exhaustive()
-    }
-}
-
-/// A node's readiness ([`Node::ready`]): a future of any executor, or [waited for](Ready::wait) by
-/// a thread.
-///
-/// # Errors
-/// [`Error::Stopped`] where the node has stopped or failed.
-///
-/// # Cancel safety
-/// Dropping it changes nothing for the node.
-#[must_use = "nothing is waited for until it is awaited"]
-pub struct Ready {
-    node: Node,
-    call: Call,
-}
-
-impl Ready {
-    /// Waits for it on this thread.
-    ///
-    /// # Errors
-    /// See [`Ready`].
-    pub fn wait(self) -> Result<(), Error> {
-        block_on(self)
-    }
-}
-
-impl Future for Ready {
-    type Output = Result<(), Error>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        loop {
-            let error = match Pin::new(&mut self.call).poll(context) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(_)) => return Poll::Ready(Ok(())),
-                Poll::Ready(Err(error)) => error,
-            };
-            // The engine has waited for a leader as long as it does: again. Where the node has
-            // stopped meanwhile, the next probe says so.
-            let again = error.text().starts_with("CLUSTERDOWN");
-            if !again && !matches!(error, Error::Uncertain(_)) {
-                let ended = self.node.0.lifecycle.ended();
-                let why = ended.and_then(Result::err).unwrap_or(error);
-                return Poll::Ready(Err(why));
-            }
-            self.call = self.node.probe();
-        }
     }
 }

@@ -475,3 +475,25 @@ fn what_happens_to_a_cluster_is_told() {
     });
     assert!(new_leader.is_some());
 }
+
+#[test]
+fn ready_waits_for_eventual_databases() {
+    let cluster = Cluster::of(2);
+    let start = |number| {
+        let builder = cluster.builder(number).setting("eventual-databases", "0");
+        builder.start().unwrap()
+    };
+    let (first, second) = (start(0), start(1));
+    first.ready().wait().unwrap();
+    first.execute(["SET", "k", "v"]).wait().unwrap();
+    second.stop().wait().unwrap();
+    let second = start(1);
+    second.ready().wait().unwrap();
+    assert_eq!(
+        second.execute(["GET", "k"]).wait().unwrap().as_str(),
+        Some("v")
+    );
+    for node in [first, second] {
+        node.stop().wait().unwrap();
+    }
+}

@@ -46,19 +46,25 @@ async fn obstacle(site: &Site, leader: bool, linearizable: bool) -> Option<Strin
     if let Some(why) = cluster.failure {
         return Some(format!("failed: {why}"));
     }
-    let level = match linearizable {
+    // Until a node has caught up once, a stale read may succeed in a state from before its restart.
+    let must_catch_up = cluster.has_quorum && !site.has_caught_up.get();
+    let level = match linearizable || must_catch_up {
         true => Consistency::Linearizable,
         false => Consistency::Stale,
     };
-    let read = site.node.execute(["DBSIZE"]).at(level);
+    let read = site.node.probe(level);
     match tokio::time::timeout(Duration::from_millis(HTTP_PROBE_MS), read).await {
         Err(_) if cluster.role == Role::Down => return Some("starting".into()),
         Err(_) => return Some("the probe read timed out".into()),
         Ok(Err(error)) => return Some(error.to_string()),
-        Ok(Ok(_)) => {}
+        Ok(Ok(())) => {}
     }
     if !cluster.has_quorum {
         return Some("no leader with a quorum".into());
     }
+    if site.node.is_loading() {
+        return Some("LOADING this node is catching up with its cluster".into());
+    }
+    site.has_caught_up.set(true);
     (leader && !site.node.is_leader()).then(|| format!("not the leader: a {}", cluster.role))
 }

@@ -17,6 +17,8 @@ pub struct Site {
     pub room: Room,
     /// One for each request whose commands are carried out.
     pub turns: Semaphore,
+    /// A linearizable readiness probe has succeeded since the start.
+    pub has_caught_up: Cell<bool>,
 }
 
 impl Site {
@@ -26,6 +28,7 @@ impl Site {
             names,
             room: Room::default(),
             turns: Semaphore::new(HTTP_TURNS),
+            has_caught_up: Cell::new(false),
         }
     }
 }

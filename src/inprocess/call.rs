@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use crate::command::by_original_name;
 use crate::config::{Consistency, Durability};
 use crate::sync::{Mutex, block_on};
 
@@ -101,6 +102,14 @@ impl Call {
     pub fn with(mut self, durability: Durability) -> Call {
         if let Stage::New(_, request) = &mut self.stage {
             request.durability = Some(durability);
+        }
+        self
+    }
+
+    /// Runs the command even if `rename-command` has renamed or disabled it. The arguments are not checked.
+    pub(crate) fn ignoring_renames(mut self) -> Call {
+        if let Stage::New(_, request) = &mut self.stage {
+            request.internal = by_original_name(request.args());
         }
         self
     }

@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use crate::client::{Client, Flow, Request};
-use crate::command::{Spec, help, public};
+use crate::command::{Spec, help, table};
 use crate::node::core::engine::Engine;
 use crate::resp::Error;
 
@@ -42,8 +42,9 @@ static IN_TRANSACTION: LazyLock<Vec<Option<Function>>> =
 
 fn by_id(families: &[Functions]) -> Vec<Option<Function>> {
     let mut functions = Vec::new();
-    // By what a command is, whatever `rename-command` has it called.
-    for spec in public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
+    // By what a command is, whatever `rename-command` has it called: the node may run one that clients cannot.
+    let specs = table().iter().copied();
+    for spec in specs.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         let mut all = families.iter().copied().flatten();
         if let Some((_, function)) = all.find(|(name, _)| *name == spec.name) {
             let id = usize::from(spec.id);
@@ -82,7 +83,7 @@ fn other(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Route, by_full_name};
+    use crate::command::{Route, by_full_name, public};
 
     /// Containers alone have none: without a subcommand nothing gets here.
     #[test]

@@ -24,6 +24,13 @@ use crate::shard::Ending;
 use super::{save, waiting};
 
 impl Engine {
+    /// Raft core: whether the node is catching up after its start, or has no catalog yet.
+    pub fn is_loading(&self) -> bool {
+        self.raft.as_ref().is_some_and(|raft| {
+            raft.condition.is_loading() || !(raft.is_alone() || self.catalog.has_begun())
+        })
+    }
+
     /// Answers a question of core `from`.
     pub(in crate::node) fn answer(
         &mut self,

@@ -3,11 +3,13 @@
 use serde_json::json;
 
 use super::{Client, start};
-use crate::kit::{Cluster, eventually};
+use crate::kit::{Cluster, bulk, eventually, free_port, ok};
 
 #[test]
 fn a_node_alone_is_ready() {
-    let (_server, client) = start(&[]);
+    // The probe's own commands are disabled for clients.
+    let renames = ["config", "dbsize"].map(|name| ["--rename-command", name, ""]);
+    let (_server, client) = start(renames.as_flattened());
     for path in [
         "/healthz",
         "/readyz",
@@ -85,4 +87,24 @@ fn a_cluster_tells_who_leads_and_who_is_cut_off() {
     let refused = client.ask_with("PUT /v1/keys/a", b"2");
     assert_eq!((refused.status, refused.header("retry-after")), (503, "1"));
     assert_eq!(client.ask(stale).text(), "1");
+}
+
+#[test]
+fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
+    let mut cluster = Cluster::of_three(&[]);
+    let (mut writer, follower) = (cluster.connect(cluster.leader()), cluster.follower());
+    assert_eq!(writer.ask("CONFIG SET eventual-databases 15"), ok());
+    assert_eq!(writer.ask("SELECT 15"), ok());
+    eventually("the database serves", || writer.ask("SET k v") == ok());
+    // Enough for the initial sync to take longer than catching up with the log.
+    let fill = (0..5000).map(|key| format!("SET {key} {key:0200}"));
+    writer.pipeline(&fill.collect::<Vec<_>>()).unwrap();
+    cluster.kill(follower);
+    let port = free_port();
+    cluster.start(follower, &["--http-port", &port.to_string()]);
+    let mut reader = cluster.connect(follower);
+    let client = Client::beside(&cluster.entrance(follower), port);
+    eventually("it is ready", || client.ask("GET /readyz").status == 200);
+    let replies = reader.pipeline(&["SELECT 15", "GET k"]).unwrap();
+    assert_eq!(replies, [ok(), bulk("v")]);
 }
