@@ -35,7 +35,7 @@ pub enum Step<'a> {
 
 impl<'s> HttpSession<'s> {
     /// # Errors
-    /// He has not shown that he is one of the users.
+    /// The credentials are wrong, or the user may not choose this database or these levels.
     pub async fn enter(
         site: &'s Site,
         claim: Claim,
@@ -72,16 +72,50 @@ impl<'s> HttpSession<'s> {
                 ));
             }
         }
-        if manner.db != 0 {
-            let db = manner.db.to_string();
-            session.execute_freely(["SELECT", &db]).await?;
-        }
-        Ok(HttpSession {
+        let session = HttpSession {
             site,
             session,
             address,
             login,
-        })
+        };
+        if let Some(level) = manner.consistency {
+            session
+                .check_level("CONSISTENCY", &level.to_string())
+                .await?;
+        }
+        if let Some(level) = manner.durability {
+            session.check_level("DURABILITY", level.name()).await?;
+        }
+        if manner.db != 0 {
+            session.ask(&["SELECT", &manner.db.to_string()]).await?;
+        }
+        Ok(session)
+    }
+
+    /// Checks that the user could choose this level over RESP: by `WITH`, or by the subcommand `kind` of `CLIENT`.
+    async fn check_level(&self, kind: &str, level: &str) -> Result<(), Refusal> {
+        let words = || {
+            std::iter::once(kind)
+                .chain(level.split(' '))
+                .map(str::as_bytes)
+        };
+        let dry_run = [b"ACL", &b"DRYRUN"[..], self.user_name(), b"WITH"].into_iter();
+        let dry_run = dry_run.chain(words()).chain([&b"PING"[..]]);
+        let verdict = self
+            .session
+            .execute_freely(dry_run)
+            .ignoring_renames()
+            .await;
+        if !verdict.is_ok_and(|verdict| verdict.as_str() == Some("OK")) {
+            // Run as the user, so that a denial is in `ACL LOG`.
+            let client = std::iter::once(&b"CLIENT"[..]).chain(words());
+            self.session.execute(client).ignoring_renames().await?;
+        }
+        Ok(())
+    }
+
+    fn user_name(&self) -> &[u8] {
+        self.login.as_ref().map_or(DEFAULT, |[name, _]| name)
     }
 
     /// # Errors
@@ -147,15 +181,13 @@ impl<'s> HttpSession<'s> {
 
     /// Whether he may do anything with this key, and so know of it.
     pub fn may_see(&self) -> impl Fn(&[u8]) -> bool + use<> {
-        let name = self.login.as_ref().map_or(DEFAULT, |[name, _]| name);
-        let user = self.site.node.users().get(name).cloned();
+        let user = self.site.node.users().get(self.user_name()).cloned();
         move |key| user.as_ref().is_some_and(|user| sees(user, key))
     }
 
     /// Tells who he is at any later time; `None`: he may not come in any more.
     pub fn who(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
-        let name = self.login.as_ref().map_or(DEFAULT, |[name, _]| name);
-        let (name, node) = (name.to_vec(), self.site.node.clone());
+        let (name, node) = (self.user_name().to_vec(), self.site.node.clone());
         move || {
             let user = node.users().get(&name).cloned();
             user.filter(|user| user.is_on())

@@ -158,6 +158,40 @@ fn users_may_here_what_they_may() {
 }
 
 #[test]
+fn a_database_or_level_needs_the_permission_that_resp_needs() {
+    let (server, client) = start(&[]);
+    let mut wire = server.wire();
+    let app = basic(&client, "app", "pw");
+    for (parameter, grants) in [
+        ("db=1", &["+select"][..]),
+        ("durability=low", &["+with", "+client|durability"]),
+        ("consistency=bounded:5", &["+with", "+client|consistency"]),
+    ] {
+        let statuses = || {
+            [
+                app.ask_with(&format!("PUT /v1/keys/k?{parameter}"), b"v"),
+                app.ask(&format!("GET /v1/keys/k?{parameter}")),
+                app.ask(&format!("GET /v1/keys?{parameter}")),
+                app.command(&format!("?{parameter}"), r#"["SET","k","v"]"#),
+                app.command(&format!("?atomic&{parameter}"), r#"[["SET","k","v"]]"#),
+                app.ask(&format!("DELETE /v1/keys/k?{parameter}")),
+            ]
+            .map(|answer| answer.status)
+        };
+        let user = "ACL SETUSER app reset on >pw ~* +@all";
+        let denials = grants.join(" ").replace('+', "-");
+        assert_eq!(wire.run(&format!("{user} {denials}")), ok());
+        wire.run("ACL LOG RESET");
+        assert_eq!(statuses(), [403; 6], "{parameter}");
+        assert_eq!(wire.run("ACL LOG").elements().len(), 1, "{parameter}");
+        for grant in grants {
+            assert_eq!(wire.run(&format!("{user} {denials} {grant}")), ok());
+            assert_eq!(statuses(), [201, 200, 200, 200, 200, 204], "{grant}");
+        }
+    }
+}
+
+#[test]
 fn other_machines_need_a_user_with_a_password() {
     let (server, client) = start(&[]);
     let mut wire = server.wire();
