@@ -62,7 +62,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use crate::acl::Users;
-use crate::config::Eviction;
+use crate::config::{Durability, Eviction};
 use crate::value::{Digest, EncodingLimits};
 
 pub use change::{Change, Row};
@@ -240,6 +240,12 @@ impl Catalog {
     #[inline]
     pub fn is_eventual(&self, db: usize) -> bool {
         self.settings.eventual >> db & 1 != 0
+    }
+
+    /// The lowest durability of clients' writes.
+    #[inline]
+    pub fn min_durability(&self) -> Durability {
+        self.settings.min_durability.0
     }
 
     /// Which keys scripts may touch that they do not declare.

@@ -1,6 +1,6 @@
 //! Settings of the whole cluster, and what they are read into.
 
-use crate::config::Eviction;
+use crate::config::{Durability, Eviction};
 use crate::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
 use crate::value::EncodingLimits;
 
@@ -15,6 +15,17 @@ pub(super) struct Settings {
     pub eviction: Eviction,
     /// Databases without a log: bit n for database n.
     pub eventual: u16,
+    pub min_durability: MinDurability,
+}
+
+/// `min-durability`, whose default is not that of `durability`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MinDurability(pub Durability);
+
+impl Default for MinDurability {
+    fn default() -> Self {
+        MinDurability(Durability::Low)
+    }
 }
 
 /// `script-max-work` and `script-max-memory`.
@@ -109,6 +120,16 @@ const SETTINGS: &[Setting] = &[
         shown: |settings| settings.eviction.name().to_string(),
     },
     number!("maxmemory-samples", eviction.samples),
+    Setting {
+        name: "min-durability",
+        read: |settings, text| {
+            let level = Durability::parse(text).map(MinDurability);
+            level
+                .inspect(|level| settings.min_durability = *level)
+                .is_some()
+        },
+        shown: |settings| settings.min_durability.0.to_string(),
+    },
     number!("script-max-memory", scripts.memory_bytes),
     number!("script-max-work", scripts.work),
     Setting {
@@ -144,11 +165,15 @@ const SINCE_SECOND: &[&str] = &[
     "stream-idmp-maxsize",
 ];
 
+/// The same for cluster version 2.
+const SINCE_THIRD: &[&str] = &["min-durability"];
+
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {
-    match SINCE_SECOND.contains(&name) {
-        true => version::SECOND,
-        false => version::FIRST,
+    match name {
+        _ if SINCE_THIRD.contains(&name) => version::THIRD,
+        _ if SINCE_SECOND.contains(&name) => version::SECOND,
+        _ => version::FIRST,
     }
 }
 

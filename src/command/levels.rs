@@ -4,8 +4,12 @@ use crate::config::{Consistency, Durability};
 use crate::resp::{Args, Error};
 
 use super::families::connection::session;
+use super::families::scripting::KEEP;
+use super::partition::{DROPPED, RELEASE};
 use super::resolve::resolve;
 use super::spec::{Flags, Group, Keys, Reach, Spec};
+use super::transaction::{CATALOG, REFUSED};
+use super::user_change::{DELETE_USERS, REPLACE_USERS, SET_USER};
 
 /// `WITH` is no part of a family: it looks up another command.
 pub(super) const SPECS: &[Spec] = &[Spec {
@@ -26,6 +30,19 @@ pub(super) const SPECS: &[Spec] = &[Spec {
 pub struct Levels {
     pub durability: Option<Durability>,
     pub consistency: Option<Consistency>,
+}
+
+/// The lowest level at which the command with this id is written, if `min-durability` is `minimum`.
+#[inline]
+pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
+    match id {
+        // A power loss must not undo a change of users or settings. And it must not need every voter: while one is
+        // down, nobody could lower the minimum or revoke a password.
+        CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
+        // No client's writes.
+        RELEASE..=DROPPED | KEEP | REFUSED => Durability::Low,
+        _ => minimum,
+    }
 }
 
 /// Splits `WITH DURABILITY x | CONSISTENCY y .. command argument ..`: the levels, each at most

@@ -86,7 +86,7 @@ pub use families::{configure, latency, memory};
 pub use help::help;
 pub use introspect::command;
 pub use key_misses::KeyMisses;
-pub use levels::{Levels, read_consistency, read_durability, split_with};
+pub use levels::{Levels, durability_floor, read_consistency, read_durability, split_with};
 pub use nested::{combined, run_nested};
 pub use permission::{Denied, Reason, permits};
 pub use placement::{placement, placement_error};

@@ -39,6 +39,7 @@ mod local;
 mod many_arguments;
 mod memory;
 mod memory_freed;
+mod min_durability;
 mod moving;
 mod order;
 mod packages;

@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 use futures::channel::oneshot;
 
-use crate::command::{by_id, mutation};
+use crate::command::{by_id, durability_floor, mutation};
+use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::limits::PEER_ANSWER_BYTES_MAX;
 use crate::resp::{Error, Protocol, encode_error};
 use crate::shard::{Caller, Local};
 
 use super::entry::HEAD_BYTES;
-use super::proxy::{ALL, Answers, READ, RESP3, SYNC};
+use super::proxy::{ALL, Answers, READ, RESP3, SYNC, flags_of};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
@@ -32,6 +33,8 @@ pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, Proxied>>,
     /// No number serves twice: a reply may come late.
     next: Cell<u64>,
+    /// `min-durability`. The sender has applied its own, but a node that cannot apply its log has an old one.
+    min_durability: Cell<Option<Durability>>,
 }
 
 /// The commands of one call.
@@ -72,11 +75,17 @@ impl Proxied {
 }
 
 impl Sequencer {
+    /// Sets the lowest level of proxied writes.
+    pub fn set_min_durability(&self, level: Durability) {
+        self.proxied.min_durability.set(Some(level));
+    }
+
     /// Takes what another node asks for its clients. Resolves to the answer, or to `None` where certainly
     /// nothing was done. `None`: it is cut, or this node does not take it.
     pub fn take_guests(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let number = self.proxied.next.get();
-        let submission = submission(request, GUEST | number)?;
+        let minimum = self.proxied.min_durability.get().unwrap_or(Durability::Low);
+        let submission = submission(request, GUEST | number, minimum)?;
         let (sender, answer) = oneshot::channel();
         let callers = &submission.local.callers;
         let guest = Proxied {
@@ -188,8 +197,8 @@ fn encoded(error: &Error) -> Vec<u8> {
 }
 
 /// The batch of a request, for `client`; `None` where it is cut, or has a command that may wait.
-fn submission(mut request: Bytes, client: u64) -> Option<Submission> {
-    let flags = request.try_get_u8().ok()?;
+fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Submission> {
+    let mut flags = request.try_get_u8().ok()?;
     let count = request.try_get_u32_le().ok()? as usize;
     if count == 0 || count > request.len() {
         return None;
@@ -209,6 +218,9 @@ fn submission(mut request: Bytes, client: u64) -> Option<Submission> {
         let head = mutation::head(rest)?;
         if by_id(head.id)?.blocks(mutation::args(rest, head, &mut spans)?) {
             return None;
+        }
+        if !read {
+            flags |= flags_of(durability_floor(head.id, minimum));
         }
         *rest = &rest[head.length..];
         callers.push(Caller {
@@ -245,4 +257,34 @@ fn submission(mut request: Bytes, client: u64) -> Option<Submission> {
     }
     batch.local.bytes = batch.bytes();
     Some(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::proxy::Request;
+    use super::*;
+    use crate::command::{CATALOG, by_name};
+
+    #[test]
+    fn the_leader_raises_proxied_writes_to_the_minimum() {
+        let [get, del] = [b"get", b"del"].map(|name| by_name(name).unwrap().id);
+        for (id, minimum, sync_and_all) in [
+            (del, Durability::Medium, (false, false)),
+            (del, Durability::High, (true, false)),
+            (del, Durability::All, (true, true)),
+            (get, Durability::All, (false, false)),
+            (CATALOG, Durability::Low, (true, false)),
+            (CATALOG, Durability::All, (true, false)),
+        ] {
+            let (mut command, mut request) = (Vec::new(), Request::at(Durability::Low));
+            mutation::write_slices(&mut command, id, mutation::MANY, 0, &[b"k"]);
+            request.push(&command, id == get, Protocol::Resp2);
+            let batch = submission(request.to_bytes(), GUEST, minimum).unwrap();
+            assert_eq!(
+                (batch.sync, batch.local.all),
+                sync_and_all,
+                "{id} {minimum}"
+            );
+        }
+    }
 }

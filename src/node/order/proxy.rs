@@ -105,8 +105,7 @@ impl Request {
 
     /// Makes its writes at least this durable.
     pub fn raise(&mut self, level: Durability) {
-        self.flags |= if level >= Durability::High { SYNC } else { 0 };
-        self.flags |= if level == Durability::All { ALL } else { 0 };
+        self.flags |= flags_of(level);
     }
 
     /// Adds a command, encoded as a mutation.
@@ -189,6 +188,15 @@ impl Request {
         bytes.put_slice(&self.writes);
         bytes.put_slice(&self.reads);
         bytes.into()
+    }
+}
+
+/// The flags of a request whose writes have this durability.
+pub(super) fn flags_of(level: Durability) -> u8 {
+    match level {
+        Durability::Low | Durability::Medium => 0,
+        Durability::High => SYNC,
+        Durability::All => SYNC | ALL,
     }
 }
 

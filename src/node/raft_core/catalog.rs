@@ -177,6 +177,7 @@ impl Raft {
             groups.follow_catalog(catalog.clone());
         }
         self.follow_memory(catalog);
+        self.sequencer.set_min_durability(catalog.min_durability());
         self.sequencer
             .set_evicts(catalog.eviction().policy.is_some() && !catalog.follows());
         let (feed_writer, version) = (&self.catalog, catalog.version());

@@ -113,7 +113,7 @@ impl Engine {
         if caller.read {
             return self.writes.push_read(caller, false, write);
         }
-        let level = call.level.unwrap_or(self.levels.durability);
+        let level = self.durability(call.level);
         match self.batch_for(level) {
             Some(_) => self.writes.push(caller, level >= Durability::High, write),
             None => self.call_refused(call.waiter, &Unavailable::NoReplicas, clients),

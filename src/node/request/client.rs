@@ -154,10 +154,7 @@ fn set_reply_mode(client: &mut Client, args: Args<'_>) -> Flow {
 
 /// `CLIENT DURABILITY [level]`
 fn durability(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let level = client
-        .session
-        .durability
-        .unwrap_or(engine.levels.durability);
+    let level = engine.durability(client.session.durability);
     let Some(word) = request.args.at(2) else {
         return answer(client, Ok(Reply::bulk_owned(level.name().to_string())));
     };

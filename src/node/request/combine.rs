@@ -308,7 +308,7 @@ impl Engine {
             multiplexing_api: self.startup.backend.api(),
             cores: self.layout.cores,
             raft_core_dedicated: self.layout.dedicated,
-            durability: self.levels.durability.to_string(),
+            durability: self.durability(None).to_string(),
             consistency: self.levels.consistency.to_string(),
         }
     }

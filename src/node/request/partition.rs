@@ -142,7 +142,7 @@ impl Engine {
         (writes, durability): (bool, Option<Durability>),
     ) {
         let Request { id, spec, args } = request;
-        let level = durability.unwrap_or(self.levels.durability);
+        let level = self.write_level(spec.id, durability);
         let mut caller = Caller {
             read: !writes,
             ordered: true,

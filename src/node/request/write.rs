@@ -1,7 +1,7 @@
 //! Writes: into the turn's batch.
 
 use crate::client::{Client, Flow, Request, write_command};
-use crate::command::{Group, KEEP, Spec, brings_new, mutation};
+use crate::command::{Group, KEEP, Spec, brings_new, durability_floor, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
@@ -51,7 +51,7 @@ impl Engine {
         if self.writes.would_overflow(args.extent()) {
             self.hand_over();
         }
-        let level = durability.unwrap_or(self.levels.durability);
+        let level = self.write_level(command, durability);
         let Some(all) = self.batch_for(level) else {
             return client.refuse(Unavailable::NoReplicas.into());
         };
@@ -75,6 +75,19 @@ impl Engine {
                     mutation::note_memory_full(&mut commands[start..]);
                 }
             });
+    }
+
+    /// The level at which a command is written, if its client has `requested` one or not.
+    #[inline]
+    pub(super) fn write_level(&self, command: u16, requested: Option<Durability>) -> Durability {
+        let floor = durability_floor(command, self.catalog.min_durability());
+        requested.unwrap_or(self.levels.durability).max(floor)
+    }
+
+    /// The same for any command on keys.
+    pub(super) fn durability(&self, requested: Option<Durability>) -> Durability {
+        let level = requested.unwrap_or(self.levels.durability);
+        level.max(self.catalog.min_durability())
     }
 
     /// Has the batch be one for writes at `level`. Answers whether its replies wait for every voter;
