@@ -112,7 +112,8 @@ spec:
             - --http-bind
             - "*"
             - "-::*"
-            # Of the memory limit below. The rest is for fragmentation, scripts and the page cache.
+            # Of the memory limit below. The rest is for fragmentation, the page cache and scripts, whose default
+            # memory limit is a quarter of it.
             - --maxmemory
             - 70%
           # The CPU limit sets the number of cores: with two CPUs there is one, beside the background threads.

@@ -79,6 +79,13 @@ impl Change {
         self
     }
 
+    /// The version to which it raises the cluster, if it does.
+    pub fn version(&self) -> Option<u16> {
+        let mut rows = self.rows.iter();
+        let row = rows.find(|row| row.table == Table::Cluster && row.name == VERSION)?;
+        std::str::from_utf8(row.value.as_ref()?).ok()?.parse().ok()
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![LAYOUT, self.begins.into()];
         let put = |field: &[u8], out: &mut Vec<u8>| {

@@ -102,6 +102,8 @@ pub enum Table {
 /// Name of the version's row.
 const VERSION: &[u8] = b"version";
 
+const SCRIPT_MEMORY: &str = "script-max-memory";
+
 /// Values by table and name. They are shared, so that a change copies no bytes but its own.
 type Rows = BTreeMap<Table, BTreeMap<Arc<[u8]>, Arc<[u8]>>>;
 
@@ -111,6 +113,8 @@ pub struct Catalog {
     rows: Rows,
     version: u16,
     settings: Settings,
+    /// Those of the settings, lowered to the members' memory unless `script-max-memory` was set.
+    script_limits: ScriptLimits,
     owners: Owners,
     source: Option<Source>,
     /// `None` in a cluster of one group.
@@ -130,6 +134,7 @@ impl Default for Catalog {
             rows: Rows::new(),
             version: version::FIRST,
             settings: Settings::default(),
+            script_limits: ScriptLimits::default(),
             owners: Owners::new(),
             source: None,
             partition: None,
@@ -258,7 +263,20 @@ impl Catalog {
 
     /// What stops a script, from cluster version 2 on.
     pub fn script_limits(&self) -> ScriptLimits {
-        self.settings.scripts
+        self.script_limits
+    }
+
+    /// Whether a setting of the whole cluster has this value. An explicit `script-max-memory` is not its default,
+    /// even if both are shown alike.
+    pub fn has_setting(&self, name: &str, text: &str) -> bool {
+        let mut settings = self.settings();
+        settings.any(|(known, value)| known == name && value == text)
+            && (name != SCRIPT_MEMORY || self.is_script_memory_set())
+    }
+
+    fn is_script_memory_set(&self) -> bool {
+        self.row(Table::Settings, SCRIPT_MEMORY.as_bytes())
+            .is_some()
     }
 
     /// The settings of the whole cluster, each as `CONFIG GET` shows it.
@@ -353,6 +371,12 @@ impl Catalog {
             (self.source, settings.eventual) = (None, 0);
         }
         (self.version, self.settings) = (version, settings);
+        self.script_limits = settings.scripts;
+        if version >= version::THIRD && !self.is_script_memory_set() {
+            let members = self.script_memory_limits().map(|(_, bytes)| bytes as usize);
+            self.script_limits.memory_bytes =
+                members.fold(settings.scripts.memory_bytes, usize::min);
+        }
         Ok(())
     }
 }

@@ -92,3 +92,30 @@ fn a_directory_keeps_out_builds_that_cannot_read_it() {
     directory::enter(folder).unwrap();
     assert!(!folder.join(directory::FILE).exists());
 }
+
+#[test]
+fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
+    let default = crate::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
+    let after = |catalog: &mut Catalog, change: Change| {
+        applied(catalog, &change).unwrap();
+        let bytes = catalog.script_limits().memory_bytes;
+        let loaded = Catalog::from_image(catalog.image()).unwrap();
+        assert_eq!(loaded.script_limits().memory_bytes, bytes);
+        bytes
+    };
+    let report = |node, bytes| {
+        let mut change = Change::default();
+        change.limit_script_memory(node, bytes);
+        change
+    };
+    let catalog = &mut Catalog::default();
+    assert_eq!(after(catalog, report(1, 500).with_version(2)), default);
+    assert_eq!(after(catalog, Change::default().with_version(3)), 500);
+    assert_eq!(after(catalog, report(2, 300)), 300);
+    assert_eq!(after(catalog, report(2, 0)), 500);
+    assert_eq!(catalog.memory_limits().count(), 0);
+    let text = default.to_string();
+    assert!(!catalog.has_setting(SCRIPT_MEMORY, &text));
+    assert_eq!(after(catalog, settings(&[(SCRIPT_MEMORY, &text)])), default);
+    assert!(catalog.has_setting(SCRIPT_MEMORY, &text));
+}

@@ -9,7 +9,7 @@ pub const FIRST: u16 = 1;
 /// of a source's dropped writes, and partitioning.
 pub const SECOND: u16 = 2;
 
-/// Adds `min-durability`.
+/// Adds `min-durability`, and a default `script-max-memory` that fits the members.
 pub const THIRD: u16 = 3;
 
 /// The newest that this build speaks. It speaks every earlier one as well.

@@ -16,8 +16,19 @@ pub const LIBRARIES_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// in 10 s finishes here. `perf/script-work` measures that.
 pub const SCRIPT_WORK_DEFAULT: u64 = 20_000_000_000;
 
-/// Default of `script-max-memory`, garbage included: 50 MB of JSON decode to 1.6 GB at worst.
+/// Default of `script-max-memory`, garbage included: 50 MB of JSON decode to 1.6 GB at worst. From cluster
+/// version 3 on, it is lowered to what every member has room for.
 pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
+
+/// Unless `script-max-memory` is set, a script gets this part of a node's spare memory for each shard: its reply may
+/// take twice its heap, and the node needs some itself. Scripts of different shards run at once.
+pub const SCRIPT_SPARE_MEMORY_PARTS: u64 = 4;
+
+/// The least that it gets so: far above the scripts of known applications.
+pub const SCRIPT_MEMORY_FITTED_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
+/// A node with `maxmemory` may share its host, so a script gets no more than that, or than this if it is more.
+pub const SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Largest `script-max-memory`: the allocator's offsets have 32 bits.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;

@@ -16,6 +16,7 @@
 
 use std::ffi::c_void;
 use std::ptr::NonNull;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{
     SCRIPT_ENGINES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX,
@@ -41,6 +42,13 @@ const CUT_PAGES: usize = 4;
 
 const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
 const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE <= u32::MAX as usize);
+
+static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Address space that all engines have mapped.
+pub fn mapped_bytes() -> u64 {
+    MAPPED_BYTES.load(Ordering::Relaxed)
+}
 
 /// The pages after the first [`PAGES`]. None is in use or mapped between scripts.
 struct Extension {
@@ -72,7 +80,7 @@ impl Extension {
             // Other replicas go on, so failing the script here would diverge from them.
             tracing::error!(
                 "out of memory: cannot map {} bytes for a script; raise this process' address \
-                 space or overcommit limit",
+                 space or overcommit limit, and lower script-max-memory once the node runs",
                 (PAGES + pages) * PAGE
             );
             std::process::abort();
@@ -87,6 +95,7 @@ impl Extension {
             let start = std::ptr::with_exposed_provenance_mut(start + PAGES * PAGE);
             // SAFETY: `grow` mapped it, and no image refers to it.
             unsafe { libc::munmap(start, pages * PAGE) };
+            MAPPED_BYTES.fetch_sub((pages * PAGE) as u64, Ordering::Relaxed);
         }
     }
 }
@@ -104,7 +113,9 @@ fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
         // SAFETY: it was mapped just now, and nobody has seen it.
         unsafe { libc::munmap(found, bytes) };
     }
-    NonNull::new(found).filter(|_| found == address)
+    let region = NonNull::new(found).filter(|_| found == address)?;
+    MAPPED_BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
+    Some(region)
 }
 
 /// At the beginning of the region. Places are counted in bytes from there; 0 is none.

@@ -41,6 +41,7 @@ mod version;
 use crate::resp::{Error, Reply};
 
 pub use activity::{is_busy, warn_after_ms};
+pub use arena::mapped_bytes;
 use cache::Key;
 pub use call_sites::CallSite;
 use engine::{Base, place};

@@ -96,6 +96,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
         .add("maxmemory_policy", memory.policy)
         .add("maxmemory_smallest", memory.limit_counting.0)
         .add("maxmemory_smallest_node", memory.limit_counting.1)
+        .add("script_max_memory", memory.script_limit_bytes)
         .add(
             "mem_fragmentation_ratio",
             format!("{:.2}", share(memory.rss_bytes, used)),

@@ -123,6 +123,8 @@ pub struct MemoryInfo {
     /// The smallest of all voters', and whose it is.
     pub limit_counting: (u64, u64),
     pub policy: &'static str,
+    /// The limit of a script's memory that is in force.
+    pub script_limit_bytes: usize,
     /// Scripts that EVALSHA finds, and the bytes of their bodies.
     pub scripts: usize,
     pub scripts_bytes: usize,

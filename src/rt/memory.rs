@@ -31,6 +31,22 @@ pub fn there_is() -> u64 {
     })
 }
 
+/// Bytes that this process may still map under `ulimit -v` and `ulimit -d`; `None` without such a limit.
+///
+/// # Errors
+/// If there is a limit and `/proc` cannot be read.
+pub fn address_space_free() -> std::io::Result<Option<u64>> {
+    let limits = super::rlimits::mapped_bytes_max();
+    if limits == [None; 2] {
+        return Ok(None);
+    }
+    let text = std::fs::read_to_string("/proc/self/statm")?;
+    let pages = |column| text.split(' ').nth(column)?.parse::<u64>().ok();
+    let used = [pages(0), pages(5)].map(|pages| pages.unwrap_or(0) * page_bytes());
+    let free = |(limit, used): (Option<u64>, u64)| Some(limit?.saturating_sub(used));
+    Ok(limits.into_iter().zip(used).filter_map(free).min())
+}
+
 /// This process' resident memory; 0 if it is unknown.
 pub fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

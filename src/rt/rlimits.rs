@@ -27,6 +27,12 @@ pub(super) fn locked_bytes_max() -> usize {
     soft(get(libc::RLIMIT_MEMLOCK as i32))
 }
 
+/// The soft limits of the address space and of its private writable part, in bytes, where there are any.
+pub(super) fn mapped_bytes_max() -> [Option<u64>; 2] {
+    let limits = [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|one| get(one as i32).rlim_cur);
+    limits.map(|limit| (limit != libc::RLIM_INFINITY).then_some(limit))
+}
+
 fn raise(resource: i32) -> usize {
     let mut limit = get(resource);
     if limit.rlim_cur < limit.rlim_max {

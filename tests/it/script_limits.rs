@@ -67,8 +67,8 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
 }
 
 /// Beyond the limits that cluster version 1 has. There are three `ways` to delete the jobs.
-fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize) {
-    let server = Server::start(4, &["--durability", "low"]);
+fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize, args: &[&str]) {
+    let server = Server::start(4, &[&["--durability", "low"], args].concat());
     let mut wire = connect(&server);
     let prefix = "bull:a-queue-with-a-name-as-long-as-applications-give-them:";
     let fill = format!(
@@ -105,13 +105,13 @@ fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize) {
 
 #[test]
 fn a_large_queue_is_drained_and_large_json_decoded() {
-    large_scripts_finish(130_000, 1, 5_000_000);
+    large_scripts_finish(130_000, 1, 5_000_000, &[]);
 }
 
 #[test]
 #[ignore = "takes long"]
 fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
-    large_scripts_finish(1_000_000, 3, 50_000_000);
+    large_scripts_finish(1_000_000, 3, 50_000_000, &["--script-max-memory", "2gb"]);
 }
 
 /// Work that keeps a node busy for `seconds`, as this machine runs now.

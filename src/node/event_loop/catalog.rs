@@ -86,7 +86,10 @@ impl Engine {
         // A witness has its catalog for itself, and no say in that of the others.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
         let change = raft.and_then(|raft| {
-            let change = raft.catalog_change(&self.catalog);
+            let mut change = raft.catalog_change(&self.catalog);
+            if let Some(change) = &mut change {
+                raft.report_script_memory(&self.catalog, change);
+            }
             change.or_else(|| raft.memory_change(&self.catalog))
         });
         let Some(change) = change else {

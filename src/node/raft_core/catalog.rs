@@ -68,10 +68,7 @@ impl CatalogKeeper {
 
     /// Lines that the catalog contradicts.
     fn differing(&self, catalog: &Catalog) -> Vec<(String, String)> {
-        let is_so = |(name, text): &(String, String)| {
-            let mut settings = catalog.settings();
-            settings.any(|(known, value)| known == name && value == *text)
-        };
+        let is_so = |(name, text): &(String, String)| catalog.has_setting(name, text);
         let lines = self.lines.borrow();
         lines.iter().filter(|line| !is_so(line)).cloned().collect()
     }
@@ -221,7 +218,8 @@ impl Raft {
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
         let is_settled = catalog.version() >= version::spoken()
             && feed_writer.differing(catalog).iter().all(is_too_new)
-            && feed_writer.users_asked(catalog).is_none();
+            && feed_writer.users_asked(catalog).is_none()
+            && self.has_reported_script_memory(catalog);
         if is_settled {
             // What a client sets from now on is newer.
             feed_writer.forget_lines(catalog);

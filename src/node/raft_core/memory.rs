@@ -29,6 +29,11 @@ pub struct MemoryKeeper {
 }
 
 impl MemoryKeeper {
+    /// This node's `maxmemory`, in bytes; 0: it has none.
+    pub(super) fn own_bytes(&self) -> u64 {
+        self.own_bytes.get()
+    }
+
     /// The limit that counts, in bytes, and the node that has it; 0 where none does.
     pub fn limit(&self) -> (u64, u64) {
         self.counts.get()
@@ -117,11 +122,17 @@ impl Raft {
         if told.map_or(0, |(_, bytes)| bytes) != own_bytes {
             change.limit_memory(state.node_id, own_bytes);
         }
+        self.report_script_memory(catalog, &mut change);
         if self.sequencer.standing().0.leads() {
             let is_member = |node| state.members.iter().any(|one| one.member.id == node);
             for (node, _) in catalog.memory_limits() {
                 if !is_member(node) {
                     change.limit_memory(node, 0);
+                }
+            }
+            for (node, _) in catalog.script_memory_limits() {
+                if !is_member(node) {
+                    change.limit_script_memory(node, 0);
                 }
             }
             let is_full = self.sequencer.is_memory_full();

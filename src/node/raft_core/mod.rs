@@ -28,6 +28,7 @@ mod migration;
 mod recover;
 mod reports;
 mod saves;
+mod script_memory;
 mod stall_detector;
 mod start;
 mod state_machine;
@@ -76,6 +77,7 @@ use degraded::Condition;
 use leaving::Leaving;
 use memory::MemoryKeeper;
 use reports::Reports;
+use script_memory::ScriptMemory;
 use start::admission;
 use timed_log::Clockwork;
 
@@ -96,6 +98,7 @@ pub struct Raft {
     pub digests: Rc<Digests>,
     pub catalog: CatalogKeeper,
     pub memory: MemoryKeeper,
+    script_memory: ScriptMemory,
     pub reports: Reports,
     pub copies: Rc<Acks>,
     /// Set once when everything in the log was applied and a leader is known.

@@ -43,6 +43,7 @@ use super::leaving::Leaving;
 use super::memory::MemoryKeeper;
 use super::migration::migrate;
 use super::reports::Reports;
+use super::script_memory::ScriptMemory;
 use super::state_machine::StateMachine;
 use super::timed_log::{Clockwork, TimedLog};
 use super::{Raft, degraded};
@@ -251,6 +252,7 @@ pub async fn start_raft_on(
         digests,
         catalog,
         memory: MemoryKeeper::default(),
+        script_memory: ScriptMemory::new(layout.shards),
         reports: Reports::new(config),
         copies,
         backend: kept.backend,

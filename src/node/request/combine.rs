@@ -258,6 +258,7 @@ impl Engine {
         let memory = &mut snapshot.memory;
         memory.log_bytes = snapshot.persistence.log_recent_bytes;
         memory.limit_bytes = self.config.memory_bytes_max(memory.system_bytes);
+        memory.script_limit_bytes = self.catalog.script_limits().memory_bytes;
         memory.policy = self.catalog.eviction().name();
         (memory.scripts, memory.scripts_bytes) = self.catalog.scripts();
         memory.functions = self.catalog.function_count();

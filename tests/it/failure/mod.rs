@@ -6,6 +6,7 @@ mod descriptors;
 mod disk;
 mod host;
 mod kernel;
+mod script_memory;
 mod space;
 mod start;
 

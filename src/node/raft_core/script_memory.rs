@@ -1,0 +1,154 @@
+//! How much memory this node has for a script, which it reports through the log.
+//!
+//! Every replica runs every script, and must stop it at the same instruction. So no node applies its own figure:
+//! the catalog takes the smallest of all members', at each log position. Learners count; witnesses run no scripts.
+
+use std::cell::Cell;
+
+use crate::catalog::{Catalog, Change, version};
+use crate::limits::{
+    SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES, SCRIPT_MEMORY_BYTES_DEFAULT,
+    SCRIPT_MEMORY_FITTED_BYTES_MIN, SCRIPT_SPARE_MEMORY_PARTS,
+};
+use crate::lua;
+use crate::rt::memory;
+
+use super::Raft;
+
+const MIB: u64 = 1024 * 1024;
+
+/// What a node's room for a script follows from, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct Host {
+    /// Of the machine or the cgroup; 0 if unknown.
+    memory: u64,
+    /// 0 if there is none.
+    maxmemory: u64,
+    /// What the process' resource limits leave for the Lua VMs, if it has any.
+    address_space: Option<u64>,
+    shards: u64,
+}
+
+impl Host {
+    /// Bytes of Lua heap for one script; 0 if the default of `script-max-memory` fits.
+    fn script_bytes(self) -> u64 {
+        let parts = SCRIPT_SPARE_MEMORY_PARTS * self.shards;
+        let spare = match (self.memory, self.maxmemory) {
+            (0, _) => u64::MAX,
+            (memory, 0) => memory / 2,
+            (memory, data) => memory.saturating_sub(data).max(memory / 8),
+        };
+        let mut bytes = spare / parts;
+        if self.maxmemory > 0 {
+            bytes = bytes.min(self.maxmemory.max(SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES));
+        }
+        if let Some(free) = self.address_space {
+            // It changes with every mapping: a power of two keeps that out of the log.
+            bytes = bytes.min(1 << (free / parts).max(1).ilog2());
+        }
+        match bytes < SCRIPT_MEMORY_BYTES_DEFAULT as u64 {
+            true => (bytes / MIB * MIB).max(SCRIPT_MEMORY_FITTED_BYTES_MIN),
+            false => 0,
+        }
+    }
+}
+
+/// The Raft core's part of the default `script-max-memory`.
+#[derive(Debug)]
+pub struct ScriptMemory {
+    shards: usize,
+    /// The last that could be read.
+    address_space: Cell<Option<u64>>,
+}
+
+impl ScriptMemory {
+    pub fn new(shards: usize) -> ScriptMemory {
+        ScriptMemory {
+            shards,
+            address_space: Cell::new(None),
+        }
+    }
+
+    /// As [`Host::script_bytes`], now.
+    fn bytes(&self, maxmemory: u64) -> u64 {
+        if cfg!(feature = "sim") {
+            // A seed must not depend on the machine.
+            return 0;
+        }
+        let mapped = lua::mapped_bytes();
+        // A script that maps or unmaps meanwhile would be counted twice, or not at all.
+        if let Ok(free) = memory::address_space_free()
+            && mapped == lua::mapped_bytes()
+        {
+            self.address_space.set(free.map(|free| free + mapped));
+        }
+        let host = Host {
+            memory: memory::there_is(),
+            maxmemory,
+            address_space: self.address_space.get(),
+            shards: self.shards as u64,
+        };
+        host.script_bytes()
+    }
+}
+
+impl Raft {
+    /// Adds this node's room for a script to `change`, if the catalog has another figure. A change that raises the
+    /// cluster to version 3 takes it along, so that no script comes in between.
+    pub fn report_script_memory(&self, catalog: &Catalog, change: &mut Change) {
+        if change.version().unwrap_or(catalog.version()) < version::THIRD {
+            return;
+        }
+        let (own, bytes) = (
+            self.group.state().node_id,
+            self.script_memory.bytes(self.memory.own_bytes()),
+        );
+        let mut reported = catalog.script_memory_limits();
+        let reported = reported.find(|(node, _)| *node == own);
+        if reported.map_or(0, |(_, bytes)| bytes) != bytes {
+            change.limit_script_memory(own, bytes);
+        }
+    }
+
+    /// Whether the catalog has this node's room for a script, or cannot get it now because the disk is full.
+    pub(super) fn has_reported_script_memory(&self, catalog: &Catalog) -> bool {
+        let mut change = Change::default();
+        self.report_script_memory(catalog, &mut change);
+        change.rows.is_empty() || self.log.lacks_room().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn script_mib(memory: u64, maxmemory: u64, address_space: Option<u64>, shards: u64) -> u64 {
+        let host = Host {
+            memory: memory * MIB,
+            maxmemory: maxmemory * MIB,
+            address_space: address_space.map(|free| free * MIB),
+            shards,
+        };
+        host.script_bytes() / MIB
+    }
+
+    #[test]
+    fn a_script_gets_a_share_of_what_the_data_leaves() {
+        assert_eq!(script_mib(2048, 0, None, 1), 256);
+        assert_eq!(script_mib(2048, 0, None, 4), 64);
+        // The Kubernetes manifest.
+        assert_eq!(script_mib(2048, 1433, None, 1), 153);
+        assert_eq!(script_mib(2048, 4096, None, 1), 64);
+        assert_eq!(script_mib(64, 0, None, 8), 32);
+    }
+
+    #[test]
+    fn maxmemory_and_the_address_space_bound_a_large_host() {
+        assert_eq!(script_mib(65_536, 0, None, 2), 0);
+        assert_eq!(script_mib(0, 0, None, 2), 0);
+        assert_eq!(script_mib(65_536, 100, None, 2), 256);
+        assert_eq!(script_mib(65_536, 1000, None, 2), 1000);
+        assert_eq!(script_mib(65_536, 0, Some(300), 1), 64);
+        assert_eq!(script_mib(65_536, 0, Some(0), 1), 32);
+    }
+}

@@ -1,0 +1,135 @@
+//! A script that needs more memory than a member has fails alike on all of them, and ends none.
+
+use super::ARGS;
+use super::kernel::{limit, start};
+use crate::kit::{Cluster, Connection, Node, Value, bulk, eventually, field, ok, program};
+
+const MIB: u64 = 1 << 20;
+
+/// Takes 1.5 GB unless it is stopped, and counts how far it got.
+const GROW: &str = "local t = {} for i = 1, 1500 do t[i] = string.rep('x', 1e6) .. redis.call('incr', 'steps') end";
+
+fn limit_in_force(connection: &mut Connection) -> u64 {
+    let info = connection.ask("INFO memory").text();
+    field(&info, "script_max_memory").unwrap().parse().unwrap()
+}
+
+fn expect_stopped_at(connection: &mut Connection, script: &[&str], bytes: u64) {
+    let reply = connection.call(script).unwrap();
+    let named = format!("script-max-memory ({bytes})");
+    assert!(
+        matches!(&reply, Value::Error(text) if text.contains(&named)),
+        "{reply:?}"
+    );
+}
+
+/// Bytes that a process has mapped.
+fn mapped_bytes(process_id: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).unwrap();
+    let kib = field(&status, "VmSize").unwrap().trim_end_matches(" kB");
+    kib.parse::<u64>().unwrap() * 1024
+}
+
+/// Leaves a running process `free` bytes of address space.
+fn leave_address_space(process_id: u32, free: u64) {
+    let limit = libc::rlimit {
+        rlim_cur: mapped_bytes(process_id) + free,
+        rlim_max: libc::RLIM_INFINITY,
+    };
+    let (process, old) = (process_id as i32, std::ptr::null_mut());
+    // SAFETY: the call reads a local.
+    let result = unsafe { libc::prlimit(process, libc::RLIMIT_AS, &limit, old) };
+    assert_eq!(result, 0);
+}
+
+#[test]
+fn scripts_and_functions_stop_within_the_address_space_and_replay_alike() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::start(directory.path(), &ARGS);
+    assert_eq!(node.connect().ask("SET precious 1"), ok());
+    let address_space = mapped_bytes(node.process_id()) + 400 * MIB;
+    node.stop();
+    let limited = || {
+        start(program(), directory.path(), &ARGS, |command| {
+            limit(command, libc::RLIMIT_AS, address_space);
+        })
+    };
+    let mut node = limited();
+    let mut client = node.connect();
+    let bytes = limit_in_force(&mut client);
+    assert!(bytes <= 256 * MIB, "{bytes}");
+    let stops = |client: &mut Connection, words: &[&str]| {
+        let reply = client.call(words).unwrap();
+        assert!(reply.text().contains("script-max-memory"), "{reply:?}");
+    };
+    stops(&mut client, &["EVAL", GROW, "0"]);
+    let read_only = GROW.replace("redis.call('incr', 'steps')", "i");
+    stops(&mut client, &["EVAL_RO", &read_only, "0"]);
+    let library = format!("#!lua name=l\nredis.register_function('grow', function() {GROW} end)");
+    let loaded = client.call(&["FUNCTION", "LOAD", &library]).unwrap();
+    assert_eq!(loaded, bulk("l"));
+    stops(&mut client, &["FCALL", "grow", "0"]);
+    let state = client.ask("MGET precious steps");
+    node.kill();
+
+    let mut node = limited();
+    assert_eq!(node.connect().ask("MGET precious steps"), state);
+    node.kill();
+    // With more room the limit rises, but not for what is in the log.
+    let mut node = Node::start(directory.path(), &ARGS);
+    let mut client = node.connect();
+    assert_eq!(client.ask("MGET precious steps"), state);
+    assert!(limit_in_force(&mut client) > bytes);
+}
+
+#[test]
+fn the_smallest_member_sets_the_limit_until_it_is_removed() {
+    let mut cluster = Cluster::of_three(&[]);
+    let (leader, small) = (cluster.leader(), cluster.follower());
+    let mut client = cluster.connect(leader);
+    leave_address_space(cluster.process_id(small), 400 * MIB);
+    eventually("the follower's report", || {
+        limit_in_force(&mut client) == 64 * MIB
+    });
+    expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 64 * MIB);
+    cluster.expect_equal_digests();
+    let id = cluster.field(small, "raft_node_id");
+    cluster.kill(small);
+    assert_eq!(limit_in_force(&mut client), 64 * MIB);
+    assert_eq!(client.ask(&format!("RAFT REMOVEPEER {id}")), ok());
+    eventually("the limit rises", || limit_in_force(&mut client) > 64 * MIB);
+}
+
+#[test]
+fn an_explicit_limit_is_not_lowered_even_if_it_equals_the_default() {
+    let directory = tempfile::tempdir().unwrap();
+    let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
+    let mut node = Node::start(directory.path(), &small);
+    assert!(limit_in_force(&mut node.connect()) <= 256 * MIB);
+    node.stop();
+    let explicit = [&small[..], &["--script-max-memory", "2gb"]].concat();
+    let mut node = Node::start(directory.path(), &explicit);
+    let mut client = node.connect();
+    assert_eq!(limit_in_force(&mut client), 2048 * MIB);
+    assert_eq!(client.ask("CONFIG SET script-max-memory 3mb"), ok());
+    expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 3 * MIB);
+}
+
+/// A node of the previous release would stop at the new rows.
+#[test]
+fn the_default_is_lowered_only_from_cluster_version_3() {
+    let directory = tempfile::tempdir().unwrap();
+    let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
+    let mut node = start(program(), directory.path(), &small, |command| {
+        command.env("QUORATE_SPEAKS", "2");
+    });
+    let mut client = node.connect();
+    assert_eq!(limit_in_force(&mut client), 2048 * MIB);
+    let large = GROW.replace("1500", "270");
+    assert_eq!(client.call(&["EVAL", &large, "0"]).unwrap(), Value::Nil);
+    node.kill();
+    let mut node = Node::start(directory.path(), &small);
+    let mut client = node.connect();
+    assert_eq!(client.ask("GET steps"), bulk("270"));
+    assert!(limit_in_force(&mut client) <= 256 * MIB);
+}
