@@ -247,6 +247,7 @@ fn open_database(dir: &Path) -> Result<Database, Fatal> {
             .worker_threads(WORKER_THREADS)
             .cache_size(CACHE_BYTES)
             .max_journaling_size(JOURNAL_BYTES)
+            .max_cached_files(Some(crate::rt::descriptor_budget().cached_files()))
     })
 }
 

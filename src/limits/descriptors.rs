@@ -54,6 +54,12 @@ impl DescriptorBudget {
         super::PEER_STRANGERS_MAX.min(self.reserved() / 8)
     }
 
+    /// Table files of checkpoints that fjall keeps open: a quarter of the reserve, between fjall's minimum and its
+    /// default.
+    pub fn cached_files(self) -> usize {
+        (self.reserved() / 4).clamp(10, 900)
+    }
+
     /// The largest `maxclients` of a node whose other listeners take `shares`. It may be 0.
     pub fn clients(self, cores: usize, shares: usize) -> usize {
         let own = DESCRIPTORS_OF_NODE + DESCRIPTORS_OF_CORE * cores;
