@@ -12,15 +12,17 @@ use std::io;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
+use std::time::Duration;
 
-use fjall::{Database, DatabaseBuilder};
+use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 
+use crate::disk;
 use crate::error::{Fatal, system_error};
 
 /// Opens the database in `path`, made when it is not there. Blocks.
 ///
 /// A kill while it is made leaves no database: it is made under another name beside `path`, which
-/// the next call clears away.
+/// the next call clears away. An existing one is read from the disk, not from the page cache.
 ///
 /// # Errors
 /// `Fatal::Setup` where another process or another release has it, `Fatal::Corrupt` for damage.
@@ -39,9 +41,41 @@ pub fn open(
             clear(&draft).map_err(|error| Fatal::io("removing", &draft, error))?;
             drop(open(&draft)?);
             publish(&draft, path).map_err(|error| Fatal::io("making", path, error))?;
+        } else {
+            // A write that failed was not acknowledged, and fjall truncates what is left of it.
+            disk::drop_cache(path, &mut || Ok(()))
+                .map_err(|error| Fatal::io("syncing", path, error))?;
         }
         open(path)
     })
+}
+
+/// Syncs the journal, and waits until the keyspace's memtable is flushed to tables.
+///
+/// # Errors
+/// `Poisoned` if the flush fails.
+pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+    database.persist(PersistMode::SyncAll)?;
+    keyspace.rotate_memtable()?;
+    while keyspace.sealed_memtable_count() > 0 {
+        // Fails when a flush has failed, which would never come to an end.
+        database.persist(PersistMode::Buffer)?;
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    Ok(())
+}
+
+/// The operating system's error behind `error` if there is one, so that a shortage can be recognized.
+pub fn io_error(error: fjall::Error) -> io::Error {
+    system_error(&error).unwrap_or_else(|| io::Error::other(error))
+}
+
+/// A failure to reopen a database, as an I/O error. A shortage keeps its error number.
+pub fn reopen_error(error: Fatal) -> io::Error {
+    match error {
+        Fatal::Io { source, .. } if disk::is_shortage(&source) => source,
+        other => io::Error::other(other),
+    }
 }
 
 /// Runs what reads a database; a panic of the engine over what it read is told as damage at

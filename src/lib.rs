@@ -147,6 +147,7 @@ pub mod address;
 pub mod clock;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod compat;
+mod disk;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod error;
 mod escape;

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use crate::disk;
 use crate::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ_BYTES};
 
 use super::buffer::WHOLE;
@@ -112,6 +113,8 @@ impl Files {
     /// The folder cannot be made or read.
     pub fn open(folder: &Path, bytes_max: u64) -> io::Result<Files> {
         fs::create_dir_all(folder)?;
+        // A lost write shows as a damaged record.
+        disk::drop_cache(folder, &mut || Ok(()))?;
         let mut parts = Vec::new();
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
@@ -161,7 +164,8 @@ impl Files {
         let Some(last) = self.parts.back().copied() else {
             return self.begin_anew(index);
         };
-        let bytes = fs::read(self.path(last))?;
+        let path = self.path(last);
+        let bytes = disk::retry_open(&path, || fs::read(&path))?;
         let (mut at, mut is_there) = (HEAD.len(), last.behind == index);
         while let Some(record) = bytes.get(at..).and_then(Record::read) {
             // Between two records nothing has changed.
@@ -179,10 +183,8 @@ impl Files {
             }
             return self.begin_anew(index);
         }
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(self.path(last))?;
+        let open = || OpenOptions::new().read(true).write(true).open(&path);
+        let file = disk::retry_open(&path, open)?;
         file.set_len(at as u64)?;
         self.open = Some(file);
         self.set_newest_bytes(at as u64);
@@ -200,7 +202,12 @@ impl Files {
             }
         }
         self.complete = index;
-        self.add_file()
+        self.require_file()
+    }
+
+    /// As [`add_file`](Files::add_file), and waits for a descriptor.
+    fn require_file(&mut self) -> io::Result<()> {
+        disk::retry_open(&self.folder.clone(), || self.add_file())
     }
 
     /// Goes on in a new file.
@@ -230,7 +237,7 @@ impl Files {
             return Ok(());
         }
         if self.is_spoilt {
-            self.add_file()?;
+            self.require_file()?;
         }
         self.put(joined, complete)?;
         let file_bytes = self.bytes_max / PARTS;
@@ -241,7 +248,11 @@ impl Files {
             .is_some_and(|part| part.bytes > file_bytes)
         {
             self.sync()?;
-            self.add_file()?;
+            match self.add_file() {
+                // The current file grows until the next attempt.
+                Err(error) if disk::lacks_descriptors(&error) => {}
+                result => result?,
+            }
         }
         while self.parts.len() > 1
             && self.parts.iter().map(|part| part.bytes).sum::<u64>() > self.bytes_max
@@ -369,7 +380,8 @@ impl Files {
         let file = match (&self.open, self.parts.back()) {
             (Some(open), Some(newest)) if newest.behind == part.behind => open,
             _ => {
-                other = File::open(self.path(part))?;
+                let path = self.path(part);
+                other = disk::retry_open(&path, || File::open(&path))?;
                 &other
             }
         };

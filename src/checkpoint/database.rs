@@ -3,12 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use fjall::compaction::Leveled;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
-use crate::database::{self, fatal};
+use crate::database::{self, fatal, io_error, reopen_error};
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_LAYERS_MAX;
 use crate::sync::Mutex;
@@ -109,7 +108,7 @@ impl CheckpointDb {
 
     /// An empty image for the rows of a checkpoint. Blocks.
     pub fn create_image(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
-        let database = self.database().map_err(io::Error::other)?;
+        let database = self.database().map_err(reopen_error)?;
         outrun(&database)?;
         let image = database
             .keyspace(&image_name(generation), image_options)
@@ -165,7 +164,7 @@ impl CheckpointDb {
         runs_written: WrittenRuns,
     ) -> io::Result<CheckpointMeta> {
         self.discard();
-        let database = self.database().map_err(io::Error::other)?;
+        let database = self.database().map_err(reopen_error)?;
         let name = runs_written.layer.image_name();
         if !database.keyspace_exists(&name) {
             return Err(io::Error::other(format!("{name} is missing")));
@@ -190,7 +189,7 @@ impl CheckpointDb {
 
     /// Removes every image that the manifest does not name. Blocks.
     pub fn sweep(&self) -> io::Result<()> {
-        let database = self.database().map_err(io::Error::other)?;
+        let database = self.database().map_err(reopen_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
         let kept: Vec<String> = layers.iter().map(Layer::image_name).collect();
         for name in database.list_keyspace_names() {
@@ -231,14 +230,7 @@ pub(super) fn outrun(database: &Database) -> io::Result<()> {
 /// Syncs what was written, then has it moved from the journal into tables: those are what a start
 /// reads, and a journal that is damaged loses its tail silently.
 pub(super) fn settle(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
-    database.persist(PersistMode::SyncAll).map_err(io_error)?;
-    keyspace.rotate_memtable().map_err(io_error)?;
-    while keyspace.sealed_memtable_count() > 0 {
-        // Fails when a flush has failed, which would never come to an end.
-        database.persist(PersistMode::Buffer).map_err(io_error)?;
-        std::thread::sleep(Duration::from_millis(2));
-    }
-    Ok(())
+    database::flush(database, keyspace).map_err(io_error)
 }
 
 fn open_database(dir: &Path) -> Result<Database, Fatal> {
@@ -279,17 +271,4 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fata
         images: Some(meta.layers.iter().map(open).collect::<Result<_, _>>()?),
         meta,
     }))
-}
-
-/// What an error of the storage engine means for a checkpoint: what the operating system said,
-/// where it did.
-pub(super) fn io_error(error: fjall::Error) -> io::Error {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(&error);
-    while let Some(one) = cause {
-        if let Some(error) = one.downcast_ref::<io::Error>() {
-            return io::Error::new(error.kind(), error.to_string());
-        }
-        cause = one.source();
-    }
-    io::Error::other(error)
 }

@@ -3,10 +3,13 @@
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, HashSet};
-use std::ops::Range;
+use std::ops::{Bound, Range};
 
 use fjall::{Keyspace, UserKey, UserValue};
 
+use crate::database::io_error;
+use crate::disk;
+use crate::error::system_error;
 use crate::limits::DATABASES;
 use crate::slot::SLOTS;
 use crate::value::ImageError;
@@ -76,6 +79,8 @@ pub(super) enum FaultKind {
 /// One sorted stream of rows.
 struct Source {
     rows: fjall::Iter,
+    /// What `rows` reads.
+    range: Box<(Keyspace, Range<UserKey>)>,
     /// The next row.
     key: UserKey,
     value: UserValue,
@@ -113,7 +118,7 @@ impl<'l> Merge<'l> {
         };
         let [first, end] = [slots.start, slots.end].map(u16::to_be_bytes);
         for (number, (layer, image)) in layers.iter().zip(images).enumerate() {
-            merge.add(number, 0, image.range(first..end))?;
+            merge.add(number, 0, image, first.into()..end.into())?;
             let runs = if slots.start < OTHER_SLOT {
                 layer.removed_runs
             } else {
@@ -123,16 +128,23 @@ impl<'l> Merge<'l> {
                 let [high, low] = REMOVED_SLOT.to_be_bytes();
                 let [run_high, run_low] = run.to_be_bytes();
                 let place = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
-                let rows = image.range(place(first)..place(end));
-                merge.add(number, REMOVED_STEM_BYTES, rows)?;
+                let keys = place(first).into()..place(end).into();
+                merge.add(number, REMOVED_STEM_BYTES, image, keys)?;
             }
         }
         Ok(merge)
     }
 
-    fn add(&mut self, layer: usize, stem_bytes: usize, rows: fjall::Iter) -> Result<(), Fault> {
+    fn add(
+        &mut self,
+        layer: usize,
+        stem_bytes: usize,
+        image: &Keyspace,
+        keys: Range<UserKey>,
+    ) -> Result<(), Fault> {
         let mut source = Source {
-            rows,
+            rows: image.range(keys.clone()),
+            range: Box::new((image.clone(), keys)),
             key: UserKey::new(&[]),
             value: UserValue::new(&[]),
             stem_bytes,
@@ -189,7 +201,11 @@ impl<'l> Merge<'l> {
 impl Source {
     /// Reads the row behind the next and checks it.
     fn read(&mut self, tally: &mut Tally) -> Result<Option<(UserKey, UserValue)>, Fault> {
-        let Some(row) = self.rows.next() else {
+        let row = match self.rows.next().map(fjall::Guard::into_inner) {
+            Some(Err(error)) if lacks_descriptors(&error) => self.resume(),
+            row => row,
+        };
+        let Some(row) = row else {
             return Ok(None);
         };
         let fault = |row: &UserKey, what| Fault {
@@ -197,11 +213,27 @@ impl Source {
             row: row.clone(),
             what,
         };
-        let (key, value) = row
-            .into_inner()
-            .map_err(|error| fault(&self.key, FaultKind::Unreadable(error)))?;
+        let (key, value) = row.map_err(|error| fault(&self.key, FaultKind::Unreadable(error)))?;
         *tally += check(&key, &value).map_err(|why| fault(&key, FaultKind::Damaged(why)))?;
         Ok(Some((key, value)))
+    }
+
+    /// Reads the row after `key` with a new iterator, once the storage engine can open its table.
+    #[cold]
+    fn resume(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
+        let (image, keys) = &*self.range;
+        let start = match self.key.is_empty() {
+            true => Bound::Included(keys.start.clone()),
+            false => Bound::Excluded(self.key.clone()),
+        };
+        let row = disk::retry_open(image.path(), || {
+            self.rows = image.range((start.clone(), Bound::Excluded(keys.end.clone())));
+            match self.rows.next().map(fjall::Guard::into_inner) {
+                Some(Err(error)) if lacks_descriptors(&error) => Err(io_error(error)),
+                row => Ok(row),
+            }
+        });
+        row.unwrap_or_else(|error| Some(Err(error.into())))
     }
 
     fn merged_key(&self) -> &[u8] {
@@ -211,6 +243,10 @@ impl Source {
     fn is_removal(&self) -> bool {
         self.stem_bytes > 0
     }
+}
+
+fn lacks_descriptors(error: &fjall::Error) -> bool {
+    system_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
 }
 
 impl Ord for Source {

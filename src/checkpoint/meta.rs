@@ -8,7 +8,7 @@
 //! | 8, 8, 8 | term, leader, index |
 //! | 8 | seed of the tables |
 //! | 8 | entries |
-//! | 1 | 1 where it was received from another node, 0 where it was captured here |
+//! | 1 | 1 if the log may end before it, as when it was received from another node |
 //! | 4, .. | length of the membership, the membership |
 //! | 2 | layers, the base counted |
 //! | .. | of each, the base first: generation, rows, sum of their checksums, bytes, 8 each; runs of removed keys, 2; where older layers count: how many times, 2, and each time databases, first slot, slot behind the last, 2 each |
@@ -48,7 +48,7 @@ pub struct CheckpointMeta {
     pub generation: u64,
     /// Entries of the image, those past their expiry but not yet removed included.
     pub entries: u64,
-    /// It came from another node: this node's log may end before it.
+    /// This node's log may end before it: it came from another node, or was written while the log waited for space.
     pub received: bool,
     /// What it is made of, the oldest first: a base, then what changed from one checkpoint to the next.
     pub(super) layers: Vec<Layer>,

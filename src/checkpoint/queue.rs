@@ -55,6 +55,8 @@ struct State {
     bytes: usize,
     /// To be done behind the chunks.
     seal: Option<Seal>,
+    /// See [`Writer::mark_ahead_of_log`](super::Writer::mark_ahead_of_log).
+    is_ahead_of_log: bool,
     /// No more chunks will come.
     end: Option<End>,
     /// Nothing is taken any more, for this reason.
@@ -82,6 +84,14 @@ impl Queue {
 
     pub fn since(&self) -> Option<u64> {
         self.since
+    }
+
+    pub fn mark_ahead_of_log(&self) {
+        self.state.lock().is_ahead_of_log = true;
+    }
+
+    pub fn is_ahead_of_log(&self) -> bool {
+        self.state.lock().is_ahead_of_log
     }
 
     /// Takes a chunk when there is room. One that is larger than all the room goes in alone.

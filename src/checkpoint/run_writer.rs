@@ -8,15 +8,16 @@ use std::io;
 
 use fjall::Keyspace;
 
+use crate::database::io_error;
+use crate::disk;
 use crate::limits::{
-    CHECKPOINT_PACK_BYTES, CHECKPOINT_PACKED_BYTES_MAX, CHECKPOINT_RUN_BYTES_MAX,
-    CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART,
+    CHECKPOINT_PACK_BYTES, CHECKPOINT_PACKED_BYTES_MAX, CHECKPOINT_RESERVE_BYTES,
+    CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART,
 };
 use crate::rt::memory;
 use crate::value::chunk::{ChunkReader, ENTRY_KEY_AT, REMOVED_KEY_AT, Record, read_record};
 use crate::value::{Digest, ImageError};
 
-use super::database::io_error;
 use super::meta::Layer;
 use super::row::{Place, RowWriter, is_long, long_name};
 
@@ -199,6 +200,8 @@ impl<'d> RunWriter<'d> {
 
     /// Writes the run as tables, synced when this returns.
     fn write_run(&mut self) -> io::Result<()> {
+        let needed_bytes = self.run.bytes as u64 + CHECKPOINT_RESERVE_BYTES;
+        disk::require_free(self.image.path(), needed_bytes)?;
         let mut run = std::mem::take(&mut self.run);
         let chunks = run.chunks;
         run.items.sort_unstable_by(|a, b| {

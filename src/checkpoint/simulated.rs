@@ -49,6 +49,7 @@ struct Sheet {
     received: bool,
     since: Option<u64>,
     chunks: Mutex<Vec<Bytes>>,
+    is_ahead_of_log: AtomicBool,
     ended: AtomicBool,
     checkpoint_db: Arc<CheckpointDb>,
     busy: Arc<Busy>,
@@ -81,7 +82,7 @@ impl Sheet {
             origin: self.origin.clone(),
             generation: layer.generation,
             entries: image.announced,
-            received: self.received,
+            received: self.received || self.is_ahead_of_log.load(Ordering::Relaxed),
             layers,
         };
         *checkpoint_db = Some((meta.clone(), vec![image.into_chunk().into()]));
@@ -245,6 +246,11 @@ impl Store {
         Ok(Some(meta))
     }
 
+    /// The model has no size.
+    pub fn ran_out_of_space(&self) -> bool {
+        false
+    }
+
     /// The model has no rows.
     pub fn allow_packs(&self) {}
 
@@ -266,6 +272,7 @@ impl Store {
             received,
             since: newest.map(|newest| newest.origin.index),
             chunks: Mutex::default(),
+            is_ahead_of_log: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             checkpoint_db: self.checkpoint_db.clone(),
             busy: self.busy.clone(),
@@ -404,6 +411,10 @@ pub struct Feeder(std::sync::Weak<Sheet>);
 impl Writer {
     pub fn feeder(&self) -> Feeder {
         Feeder(Arc::downgrade(&self.0))
+    }
+
+    pub fn mark_ahead_of_log(&self) {
+        self.0.is_ahead_of_log.store(true, Ordering::Relaxed);
     }
 
     /// # Errors

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
+use crate::disk;
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_REOPEN_MS;
 use crate::rt::cross_thread;
@@ -45,6 +46,8 @@ struct Job {
 #[derive(Default)]
 struct Busy {
     is: AtomicBool,
+    /// The last checkpoint did not fit on the disk.
+    ran_out_of_space: AtomicBool,
     waiting: Mutex<Vec<Waker>>,
 }
 
@@ -142,6 +145,11 @@ impl Store {
         cross_thread(idle).await;
     }
 
+    /// Whether the last checkpoint failed because the disk was full.
+    pub fn ran_out_of_space(&self) -> bool {
+        self.busy.ran_out_of_space.load(Ordering::Relaxed)
+    }
+
     /// The newest complete checkpoint.
     pub fn newest(&self) -> Option<CheckpointMeta> {
         self.checkpoint_db.newest()
@@ -179,7 +187,10 @@ fn work(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, bus
             queue: &job.queue,
             busy,
         };
-        if let Err(error) = write(checkpoint_db, &job, generation) {
+        let result = write(checkpoint_db, &job, generation);
+        let is_full = result.as_ref().is_err_and(disk::is_full);
+        busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             job.queue.fail(&error);
             checkpoint_db.discard();
@@ -239,7 +250,8 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
     let runs_written = run_writer.complete();
     drop(run_writer);
     let result = runs_written.and_then(|runs_written| {
-        let origin = (job.origin.clone(), job.received);
+        let is_ahead_of_log = job.received || job.queue.is_ahead_of_log();
+        let origin = (job.origin.clone(), is_ahead_of_log);
         let mut result = checkpoint_db.publish(
             (&database, &image),
             origin,

@@ -38,6 +38,11 @@ impl Writer {
         }
     }
 
+    /// Records in the manifest that the log may end before this checkpoint, as for a received one.
+    pub fn mark_ahead_of_log(&self) {
+        self.queue.mark_ahead_of_log();
+    }
+
     /// Makes what was fed durable and compares it with `digest`; only [`Writer::finish`] puts it
     /// in the place of the checkpoint before. Nothing may be fed behind it.
     ///

@@ -17,3 +17,37 @@ pub const META_WRITE_BYTES: u64 = 32 * 1024;
 
 /// How often a checkpoint store that failed is reopened, and an installation retried, in ms.
 pub const CHECKPOINT_REOPEN_MS: u64 = 500;
+
+/// How often a log that waits for a checkpoint checks its allowance, in ms: this adds to the latency of writes.
+pub const LOG_THROTTLE_POLL_MS: u64 = 10;
+
+/// A new segment takes at most the free space divided by this. Only whole segments are deleted, so a small disk
+/// needs small ones.
+pub const SEGMENT_FREE_DIVISOR: u64 = 8;
+
+/// The smallest size to which a lack of space reduces a segment.
+pub const SEGMENT_BYTES_MIN: u64 = 256 * 1024;
+
+/// On a tight disk the log grows between checkpoints in steps of the free space divided by this. Smaller steps
+/// would leave more space to the checkpoint, and write more checkpoints.
+pub const LOG_STEP_FREE_DIVISOR: u64 = 16;
+
+/// The smallest such step.
+pub const LOG_STEP_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Disk space that a checkpoint leaves free, for its manifest, votes and the purge that follows.
+pub const CHECKPOINT_RESERVE_BYTES: u64 = 256 * 1024;
+
+const _: () = assert!(2 * CHECKPOINT_RESERVE_BYTES <= super::LOG_RESERVE_BYTES);
+
+/// How long after a checkpoint that did not fit a lack of space triggers the next, in ms. Each attempt fills the disk.
+pub const CHECKPOINT_NO_SPACE_RETRY_MS: u64 = 5000;
+
+/// Free space below which the fjall log may be opened without background flushes. It bounds the memtable meanwhile.
+pub const ROWS_PAUSE_FREE_BYTES: u64 = 256 * 1024 * 1024;
+
+/// How often the fjall log is reopened after a background failure that no shortage explains, before the log fails.
+pub const ROWS_REOPENS_MAX: u32 = 3;
+
+/// After this long without such a failure the count restarts, in ms.
+pub const ROWS_REOPENS_WINDOW_MS: u64 = 60_000;

@@ -1,7 +1,10 @@
 //! The seam through which a test makes the disk fail at a chosen moment.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
+
+use super::failure_marker;
 
 /// One access to the disk that is about to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,9 +36,13 @@ pub(crate) struct Poison {
 }
 
 impl Poison {
-    pub(crate) fn new(doing: &str, error: &io::Error) -> Self {
+    /// Also leaves a note for the next recovery of the log in `directory`.
+    pub(crate) fn new(directory: &Path, doing: &str, error: &io::Error) -> Self {
         let text = format!("{doing} failed: {error}");
         tracing::error!("log failure, no further writes are acknowledged: {text}");
+        if let Err(error) = failure_marker::set(directory) {
+            tracing::warn!("cannot record the log failure; reboot before restarting: {error}");
+        }
         Poison {
             kind: error.kind(),
             text,

@@ -4,13 +4,14 @@
 //! A fjall database of its own, written by a thread of its own (fjall blocks), synced on every
 //! write. All of it is held in memory too, so that reading costs nothing. How many writes it has
 //! taken stands in it and in a `WriteCounter` beside it, `DIRECTORY.count`. On a full disk it draws on a
-//! `Reserve`, and waits for space once that is used up.
+//! `Reserve`, and waits for space once that is used up. If a shortage of space or descriptors poisons fjall all the
+//! same, the database is reopened and the write repeated.
 //!
 //! Not done here: anything large, and anything frequent.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use futures::channel::oneshot;
 
 use crate::database;
+use crate::disk;
 use crate::error::Fatal;
 use crate::limits;
 use crate::rt;
@@ -56,10 +58,7 @@ impl Meta {
     pub fn open(directory: &Path) -> Result<Self, Fatal> {
         directory::create(directory)?;
         let failed = |error| database::fatal(directory, error);
-        let database = database::open(directory, |builder| builder.worker_threads(1))?;
-        let keyspace = database
-            .keyspace("meta", KeyspaceCreateOptions::default)
-            .map_err(failed)?;
+        let (database, keyspace) = open_database(directory)?;
         let mut rows = Rows::new();
         database::guarded(directory, || {
             for row in keyspace.iter() {
@@ -80,9 +79,13 @@ impl Meta {
                 ),
             });
         }
-        let books = Books {
+        let writer = Writer {
+            directory: directory.to_owned(),
+            database: Some((database, keyspace)),
             count,
             write_counter,
+            reserve: Reserve::beside(directory)
+                .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
         };
         let rows = Arc::new(Mutex::new(rows));
         let (requests, inbox) = bounded(limits::META_REQUESTS_MAX);
@@ -90,8 +93,7 @@ impl Meta {
             .name("log-meta".to_owned())
             .spawn({
                 let rows = rows.clone();
-                let reserve = Reserve::beside(directory);
-                move || work(&database, &keyspace, &rows, &inbox, books, &reserve)
+                move || work(writer, &rows, &inbox)
             })
             .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
         Ok(Meta {
@@ -149,10 +151,12 @@ fn gone() -> io::Error {
     io::Error::other("the meta store thread has exited")
 }
 
-/// How many writes were taken, here and beside the store.
-struct Books {
-    count: u64,
-    write_counter: WriteCounter,
+fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
+    let database = database::open(directory, |builder| builder.worker_threads(1))?;
+    let keyspace = database
+        .keyspace("meta", KeyspaceCreateOptions::default)
+        .map_err(|error| database::fatal(directory, error))?;
+    Ok((database, keyspace))
 }
 
 /// A row of another length counts as none: it is never written.
@@ -160,63 +164,104 @@ fn count_of(row: &[u8]) -> u64 {
     row.try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// Waits until a write fits on the disk, collecting requests meanwhile. `false` if the store was dropped.
-fn wait_for_space(
-    reserve: &Reserve,
-    inbox: &Receiver<Request>,
-    requests: &mut Vec<Request>,
-) -> bool {
-    let mut is_logged = false;
-    while !reserve.release() {
-        if !std::mem::replace(&mut is_logged, true) {
-            tracing::error!("disk full: the meta store is waiting for space");
-        }
-        match inbox.recv_timeout(Duration::from_millis(limits::LOG_ROOM_AGAIN_MS)) {
-            Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
-            Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return false,
-        }
-    }
-    true
+/// The state of the store's thread.
+struct Writer {
+    directory: PathBuf,
+    /// `None` from a failure until it is reopened.
+    database: Option<(Database, Keyspace)>,
+    /// The number of writes so far.
+    count: u64,
+    write_counter: WriteCounter,
+    reserve: Reserve,
 }
 
-fn work(
-    database: &Database,
-    keyspace: &Keyspace,
-    rows: &Mutex<Rows>,
-    inbox: &Receiver<Request>,
-    mut books: Books,
-    reserve: &Reserve,
-) {
+impl Writer {
+    /// Writes and syncs `requests`. After an error for which [`disk::is_shortage`] holds, it may be called again.
+    fn write(&mut self, requests: &[Request]) -> io::Result<()> {
+        if !self.reserve.release() {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        // A failed background flush has lost nothing, since every write is synced.
+        let is_healthy =
+            |(database, _): &(Database, _)| database.persist(PersistMode::Buffer).is_ok();
+        let (database, keyspace) = match self.database.take().filter(is_healthy) {
+            Some(open) => open,
+            None => self.reopen()?,
+        };
+        let count = self.count + requests.len() as u64;
+        let mut batch = database.batch().durability(Some(PersistMode::SyncAll));
+        for request in requests {
+            batch.insert(&keyspace, request.key.as_str(), request.value.as_slice());
+        }
+        batch.insert(&keyspace, COUNT, count.to_le_bytes());
+        batch.commit().map_err(database::io_error)?;
+        (self.database, self.count) = (Some((database, keyspace)), count);
+        if let Err(error) = self.write_counter.note(count) {
+            // What it guards is on disk all the same.
+            tracing::warn!("cannot write the meta store's write counter: {error}");
+        }
+        // Tried again before the next write.
+        let _ = self.reserve.refill();
+        Ok(())
+    }
+
+    fn reopen(&self) -> io::Result<(Database, Keyspace)> {
+        let (database, keyspace) =
+            open_database(&self.directory).map_err(database::reopen_error)?;
+        let row = keyspace.get(COUNT).map_err(database::io_error)?;
+        match row.map_or(0, |row| count_of(&row)) >= self.count {
+            true => Ok((database, keyspace)),
+            false => Err(io::Error::other("synced writes are missing from the disk")),
+        }
+    }
+
+    /// As [`Writer::write`], and waits out a shortage, collecting requests meanwhile. `None` if the store was dropped.
+    fn write_or_wait(
+        &mut self,
+        inbox: &Receiver<Request>,
+        requests: &mut Vec<Request>,
+    ) -> Option<io::Result<()>> {
+        let mut is_logged = false;
+        loop {
+            let error = match self.write(requests) {
+                Err(error) if disk::is_shortage(&error) => error,
+                result => return Some(result),
+            };
+            match (
+                std::mem::replace(&mut is_logged, true),
+                disk::is_full(&error),
+            ) {
+                (false, true) => tracing::error!("disk full: the meta store is waiting for space"),
+                (false, false) => {
+                    tracing::error!("the meta store is waiting for a file descriptor")
+                }
+                (true, _) => {}
+            }
+            match inbox.recv_timeout(Duration::from_millis(limits::LOG_ROOM_AGAIN_MS)) {
+                Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
+                Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+    }
+}
+
+fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
     let mut poison: Option<String> = None;
     // An upgraded directory has none yet. A failure is retried before the next write.
-    let _ = reserve.refill();
+    let _ = writer.reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
         requests.extend(inbox.try_iter().take(limits::META_REQUESTS_MAX));
         if poison.is_none() {
-            if !wait_for_space(reserve, inbox, &mut requests) {
+            let Some(result) = writer.write_or_wait(inbox, &mut requests) else {
                 return;
-            }
-            let mut batch = database.batch().durability(Some(PersistMode::SyncAll));
-            for request in &requests {
-                batch.insert(keyspace, request.key.as_str(), request.value.as_slice());
-            }
-            books.count += requests.len() as u64;
-            batch.insert(keyspace, COUNT, books.count.to_le_bytes());
-            poison = batch.commit().err().map(|error| {
+            };
+            poison = result.err().map(|error| {
                 tracing::error!("cannot write the meta store: {error}");
                 error.to_string()
             });
-            if poison.is_none()
-                && let Err(error) = books.write_counter.note(books.count)
-            {
-                // What it guards is on disk all the same.
-                tracing::warn!("cannot write the meta store's write counter: {error}");
-            }
-            // Tried again before the next write.
-            let _ = reserve.refill();
         }
         for request in requests {
             let result = match &poison {

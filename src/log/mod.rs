@@ -12,6 +12,7 @@
 //! - Recovery gives back a prefix of what was appended. It cuts only what was never promised: a
 //!   torn last write, or, after a machine crash, what was never asked to be on disk. Anything else
 //!   that is missing or damaged makes `open` refuse, with the file, the offset and the record.
+//! - A lack of disk space or file descriptors is a wait, not a failure, and a purge overtakes the appends that wait.
 //! - One process has the directory ([`directory::DirectoryLock`]).
 //!
 //! Not done here: compaction (a checkpoint above decides what to purge), the bound on what is
@@ -19,16 +20,19 @@
 //! interpretation of payloads.
 
 pub mod directory;
+mod failure_marker;
 pub mod fault;
 mod memory;
 #[cfg_attr(feature = "sim", path = "simulated_meta.rs")]
 pub mod meta;
+mod queue;
 #[cfg(not(feature = "sim"))]
 mod reserve;
 pub mod rows;
 pub mod segment;
 mod shutdown_marker;
 mod signal;
+mod space;
 #[cfg(not(feature = "sim"))]
 mod write_counter;
 
@@ -65,6 +69,15 @@ pub struct Record {
     /// back from there has it set, since a follower takes its durability from this flag.
     pub sync: bool,
     pub payload: Bytes,
+}
+
+/// The state of a log's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// `u64::MAX` if the file system reports no size.
+    pub free_bytes: u64,
+    /// Appends wait for space, or for [`Log::limit_growth`].
+    pub is_waiting: bool,
 }
 
 /// Called once, on the executor that appended, when a batch is as durable as it asked for.
@@ -124,6 +137,14 @@ pub trait Log {
         None
     }
 
+    /// The state of the log's disk. `None` for a log that has none of its own.
+    fn space(&self) -> Option<Space> {
+        None
+    }
+
+    /// Lets the log grow by about `bytes` from now on. After that, appends wait for the next call.
+    fn limit_growth(&self, _bytes: u64) {}
+
     /// Syncs and marks the stop as clean. The last call on a log.
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         self.sync()
@@ -176,6 +197,14 @@ macro_rules! forward_to_log {
 
         fn lacks_room(&self) -> Option<String> {
             self.log.lacks_room()
+        }
+
+        fn space(&self) -> Option<$crate::log::Space> {
+            self.log.space()
+        }
+
+        fn limit_growth(&self, bytes: u64) {
+            self.log.limit_growth(bytes);
         }
 
         fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -262,7 +291,7 @@ pub struct Recovery {
     pub records: u64,
     /// The last stop was a clean one.
     pub clean: bool,
-    /// The machine was started anew since the log was last open.
+    /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
     pub boot_changed: bool,
     /// What was cut, if anything.
     pub cut: Option<Cut>,

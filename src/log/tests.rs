@@ -459,6 +459,69 @@ fn a_full_disk_is_waited_for() {
     });
 }
 
+/// The purge covers records that are written and records that wait.
+#[test]
+fn a_purge_overtakes_appends_that_wait_for_space() {
+    run_test(async {
+        for (backend, through) in [Backend::Segment, Backend::Fjall]
+            .into_iter()
+            .flat_map(|backend| [30, 42, 44].map(|through| (backend, through)))
+        {
+            let directory = Scratch::new("overtake");
+            let (log, _) = open_quietly(&directory, backend, small()).expect("open");
+            let one = |index| vec![record(1, index, &[7; 3000], true)];
+            append_all(&*log, (1..=40).flat_map(one).collect()).await;
+            log.limit_growth(0);
+            let waiting: Vec<_> = (41..=44).map(|index| append(&*log, one(index))).collect();
+            while !log.space().is_some_and(|space| space.is_waiting) {
+                yield_now().await;
+            }
+            log.purge(one(through)[0].position).await.expect("a purge");
+            assert_eq!(log.synced(), through.max(40), "{backend:?}");
+            log.limit_growth(u64::MAX);
+            for answer in waiting {
+                answer.await.expect("done is called").expect("written");
+            }
+            append_all(&*log, one(45)).await;
+            assert!(log.space().is_some_and(|space| !space.is_waiting));
+            kill(log).await;
+            let (log, _) = open_quietly(&directory, backend, small()).expect("open again");
+            let found = contents(&*log).await;
+            let indexes = found.iter().map(|(position, ..)| position.index);
+            assert!(indexes.eq(through + 1..=45), "{backend:?} {through}");
+            kill(log).await;
+        }
+    });
+}
+
+/// After a failed writeback, unsynced records may be missing without a reboot.
+#[test]
+fn a_failed_sync_counts_as_a_machine_crash_once() {
+    run_test(async {
+        for backend in [Backend::Segment, Backend::Fjall] {
+            let directory = Scratch::new("failed-sync");
+            let fail_syncs = |access| match access {
+                Access::Sync => Err(io::Error::from_raw_os_error(libc::EIO)),
+                _ => Ok(()),
+            };
+            let options = Options {
+                faults: Some(Arc::new(fail_syncs)),
+                ..small()
+            };
+            let (log, _) = open_quietly(&directory, backend, options).expect("open");
+            append_all(&*log, vec![record(1, 1, b"low", false)]).await;
+            log.sync().await.expect_err("the sync fails");
+            kill(log).await;
+            for is_lost in [true, false] {
+                let (log, recovery) = open_quietly(&directory, backend, small()).expect("open");
+                assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
+                log.loss_kept().expect("the marker is written");
+                kill(log).await;
+            }
+        }
+    });
+}
+
 #[test]
 fn second_open_of_a_directory_is_refused() {
     run_test(async {

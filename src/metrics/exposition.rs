@@ -2,11 +2,9 @@
 //! dashboards and alerts made for Redis work unchanged. What only this server has begins with `quorate_`, where
 //! etcd has the same with etcd's words.
 
-use std::ffi::CString;
 use std::fmt::{Display, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
+use crate::disk;
 use crate::slot::SLOTS;
 
 use super::histogram::Histogram;
@@ -363,7 +361,8 @@ fn disk(page: &mut Page, snapshot: &Snapshot) {
         "Whether writes to the log have stalled.",
         persistence.is_disk_stalled.into(),
     );
-    if let Some((available, size)) = disk_bytes(&snapshot.server.dir) {
+    // Not in the snapshot, so that a plain `INFO` does not ask for it.
+    if let Ok(disk::Capacity { available, total }) = disk::capacity(&snapshot.server.dir) {
         gauge(
             "available_bytes",
             "Free space for the data directory.",
@@ -372,21 +371,9 @@ fn disk(page: &mut Page, snapshot: &Snapshot) {
         gauge(
             "size_bytes",
             "Size of the data directory's file system.",
-            size,
+            total,
         );
     }
-}
-
-/// The available and total bytes of a file system. Not in the snapshot, so that a plain `INFO` does not ask for it.
-fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: zeros are a value of it, and both pointers are to what outlives the call.
-    let (result, found) = unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        (libc::statvfs(path.as_ptr(), &mut found), found)
-    };
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    (result == 0).then(|| (bytes(found.f_bavail), bytes(found.f_blocks)))
 }
 
 /// Only with `backup-dir`. Without any backup the timestamp is 0 and the age counts from then, so an alert fires.

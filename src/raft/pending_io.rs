@@ -28,6 +28,8 @@ pub(super) struct PendingIo {
     is_blocked: Cell<bool>,
     is_aborted: Cell<bool>,
     core: Cell<Option<Waker>>,
+    /// Counts truncations and purges, so that a read can tell that it overlapped one.
+    pub(super) removals: Cell<u64>,
 }
 
 struct Append {

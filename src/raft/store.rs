@@ -36,8 +36,6 @@ pub(super) struct LogStore {
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
     pending: Rc<PendingIo>,
-    /// Counts truncations and purges, so that a read can tell that it overlapped one.
-    removals: Rc<Cell<u64>>,
     /// The last entry known to be committed since this start. Only the core's clone has it.
     committed: Option<LogId>,
     /// Entries are kept without what they say.
@@ -61,7 +59,6 @@ impl LogStore {
             vote: Rc::new(Cell::new(vote)),
             proposals,
             pending: Rc::default(),
-            removals: Rc::default(),
             committed: None,
             is_witness,
         })
@@ -89,10 +86,10 @@ impl LogStore {
             return Ok(Vec::new());
         }
         loop {
-            let removals = self.removals.get();
+            let removals = self.pending.removals.get();
             let records = self.log.read(range.clone(), bytes_max).await;
             // A read from disk that overlaps a truncation or purge may fail, or mix two logs.
-            if self.removals.get() == removals {
+            if self.pending.removals.get() == removals {
                 return self.poison_on_error(records);
             }
         }
@@ -133,14 +130,14 @@ impl RaftLogReader<Types> for LogStore {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let range = half_open(&range);
-        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.removals.get());
+        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending.removals.get());
         // One read may stop early, where the log's cache begins.
         loop {
             let next = entries.last().map(|last| last.log_id.index + 1);
             let rest = next.unwrap_or(range.start)..range.end;
             let more = self.entries(rest, usize::MAX).await?;
-            if self.removals.get() != removals {
-                (entries, removals) = (Vec::new(), self.removals.get());
+            if self.pending.removals.get() != removals {
+                (entries, removals) = (Vec::new(), self.pending.removals.get());
             } else if more.is_empty() {
                 return Ok(entries);
             } else {
@@ -292,14 +289,14 @@ impl RaftLogStorage<Types> for LogStore {
         );
         let truncate = async {
             self.drain_appends().await?;
-            self.removals.update(|count| count + 1);
+            self.pending.removals.update(|count| count + 1);
             self.poison_on_error(self.log.truncate_after(last.map(Into::into)).await)
         };
         self.pending.block_on(truncate).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
-        self.removals.update(|count| count + 1);
+        self.pending.removals.update(|count| count + 1);
         let purge = async { self.poison_on_error(self.log.purge(through.into()).await) };
         self.pending.block_on(purge).await
     }

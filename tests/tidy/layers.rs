@@ -7,6 +7,7 @@ const RANKS: &[(&str, u32)] = &[
     ("address", 0),
     ("clock", 0),
     ("compat", 0),
+    ("disk", 0),
     ("error", 0),
     ("escape", 0),
     ("glob", 0),

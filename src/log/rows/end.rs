@@ -50,12 +50,19 @@ impl EndFile {
         Ok(())
     }
 
-    /// Promises no more than `end`: before rows behind it are removed.
+    /// Promises no more than `end`: before rows behind it are removed. Synced, since a machine crash must not bring
+    /// back the higher promise.
     pub(super) fn lower(&mut self, end: u64) -> io::Result<()> {
         self.set(End {
             committed: self.end.committed.min(end),
             synced: self.end.synced.min(end),
-        })
+        })?;
+        self.file.sync_data()
+    }
+
+    /// One past the last index that the database must have.
+    pub(super) fn committed(&self) -> u64 {
+        self.end.committed
     }
 
     pub(super) fn commit(&mut self, committed: u64, synced: bool) -> io::Result<()> {

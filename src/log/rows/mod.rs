@@ -21,6 +21,7 @@
 //! Not done here: following fjall's own files. What it cannot open is damage.
 
 mod end;
+mod engine;
 mod recovery;
 mod thread;
 
@@ -33,22 +34,26 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
-use fjall::Keyspace;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use self::thread::{Change, Committer, Extent, Turn};
+use self::thread::{Committer, Extent, Refusal, Turn};
+use crate::disk;
 use crate::error::Fatal;
 use crate::limits;
 use crate::rt;
 
 use super::directory::DirectoryLock;
+use super::failure_marker;
 use super::fault::Poison;
 use super::memory::Memory;
+use super::queue::{self, Batch, Operation};
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
-use super::{Done, Log, Options, Position, Progress, Record, Recovery};
+use super::space::{Priority, Shortage, Throttle};
+use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
 
 pub(super) use self::recovery::is_in;
 
@@ -61,7 +66,6 @@ struct Shared {
     state: RefCell<State>,
     signal: Rc<Signal>,
     committer: Committer,
-    rows: Keyspace,
     _lock: DirectoryLock,
 }
 
@@ -75,14 +79,7 @@ struct State {
     extent: Extent,
     index_synced: u64,
     mark: ShutdownMarker,
-}
-
-/// Changes that are committed together, and who is told about it.
-struct Batch {
-    changes: Vec<Change>,
-    bytes: usize,
-    sync: bool,
-    done: Done,
+    throttle: Throttle,
 }
 
 impl RowLog {
@@ -93,10 +90,13 @@ impl RowLog {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let (mut mark, found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        let has_failed = failure_marker::drop_cache(directory)?;
+        let (mut mark, mut found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        found.boot_changed |= has_failed;
         let recovered = recovery::recover(directory, found, progress)?;
         let recovery = recovered.report(found);
         mark.open(recovery.acknowledged_may_be_lost)
+            .and_then(|()| failure_marker::clear(directory))
             .map_err(|error| Fatal::io("writing to", directory, error))?;
         let memory = Memory::new(
             recovered.purged,
@@ -105,7 +105,6 @@ impl RowLog {
             options.recent_bytes_max,
         );
         let signal = Rc::new(Signal::default());
-        let rows = recovered.rows.clone();
         let shared = Rc::new(Shared {
             state: RefCell::new(State {
                 index_synced: memory.last().map_or(0, |last| last.index),
@@ -115,38 +114,51 @@ impl RowLog {
                 poison: None,
                 extent: recovered.extent,
                 mark,
+                throttle: Throttle::new(directory),
             }),
             signal: signal.clone(),
-            committer: Committer::start(recovered, options.faults)
+            committer: Committer::start(directory, recovered, options.faults)
                 .map_err(|error| Fatal::io("starting a thread for", directory, error))?,
-            rows,
             _lock: lock,
         });
         rt::spawn(run(signal, Rc::downgrade(&shared)));
         Ok((RowLog { shared }, recovery))
     }
 
-    fn queue(&self, changes: Vec<Change>, bytes: usize, sync: bool, done: Done) {
-        let refused = {
-            let mut state = self.shared.state.borrow_mut();
-            state.queue(Batch {
-                changes,
-                bytes,
-                sync,
-                done,
-            })
-        };
+    fn queue(&self, operation: Operation, sync: bool, done: Done) {
+        let refused = self.shared.state.borrow_mut().queue(Batch {
+            operation,
+            sync,
+            done,
+        });
         match refused {
             Some((done, error)) => done(Err(error)),
             None => self.shared.signal.raise(),
         }
     }
 
-    fn queue_change(&self, changes: Vec<Change>) -> LocalBoxFuture<'_, io::Result<()>> {
+    /// Reads from the database. Waits while that is being reopened, or cannot open a table.
+    async fn read_committed(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+        loop {
+            let (rows, range) = (self.shared.committer.rows.clone(), range.clone());
+            let read = move || Some(recovery::read(rows.lock().as_ref()?, range, bytes_max));
+            match rt::file::blocking(read).await {
+                Some(Err(error)) if disk::lacks_descriptors(&error) => {}
+                Some(result) => return result,
+                None => {}
+            }
+            if let Some(poison) = &self.shared.state.borrow().poison {
+                return Err(poison.error());
+            }
+            rt::sleep(Duration::from_millis(limits::LOG_THROTTLE_POLL_MS)).await;
+        }
+    }
+
+    fn queue_change(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         // Nobody may wait any more: the change stands all the same.
         let done: Done = Box::new(move |result| drop(sender.send(result)));
-        self.queue(changes, 0, true, done);
+        self.queue(operation, true, done);
         Box::pin(async move {
             receiver
                 .await
@@ -167,32 +179,16 @@ impl State {
         if let Some(poison) = &self.poison {
             return Some((batch.done, poison.error()));
         }
-        for change in &batch.changes {
-            match change {
-                Change::Put(record) => self.memory.append(std::slice::from_ref(record)),
-                Change::Truncate(last) => {
-                    self.memory.truncate_after(*last);
-                    self.truncations_queued += 1;
-                }
-                Change::Purge(through) => self.memory.purge(*through),
+        match &batch.operation {
+            Operation::Records(records) => self.memory.append(records),
+            Operation::Truncate(last) => {
+                self.memory.truncate_after(*last);
+                self.truncations_queued += 1;
             }
+            Operation::Purge(through) => self.memory.purge(*through),
         }
         self.queue.push_back(batch);
         None
-    }
-
-    /// What the next commit takes from the queue: as much as the soft bound allows.
-    fn take_turn(&mut self) -> Vec<Batch> {
-        let mut turn = Vec::new();
-        let mut bytes = 0;
-        while let Some(batch) = self.queue.front() {
-            bytes += batch.bytes;
-            if !turn.is_empty() && bytes > limits::LOG_FRAME_BYTES_SOFT {
-                break;
-            }
-            turn.extend(self.queue.pop_front());
-        }
-        turn
     }
 
     /// Takes note of a commit that held `truncations`.
@@ -224,11 +220,19 @@ async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 impl Shared {
     /// Commits one turn; `false` when nothing was queued.
     async fn turn(&self) -> bool {
-        let mut batches = self.state.borrow_mut().take_turn();
+        let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64;
+        let (batches, bytes) =
+            queue::take_group(&mut self.state.borrow_mut().queue, payload_bytes, bytes_max);
         if batches.is_empty() {
             return false;
         }
-        let result = self.commit(&mut batches).await;
+        let result = match self.commit(&batches, bytes).await {
+            Ok(Some(shortage)) => {
+                self.wait(batches, shortage).await;
+                return true;
+            }
+            result => result.map(drop),
+        };
         for batch in batches {
             (batch.done)(match &result {
                 Ok(()) => Ok(()),
@@ -238,45 +242,89 @@ impl Shared {
         true
     }
 
-    async fn commit(&self, batches: &mut [Batch]) -> io::Result<()> {
+    /// Commits `batches`, or returns what is lacking for that.
+    async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
         let sync = batches.iter().any(|batch| batch.sync);
-        let mut changes = Vec::new();
-        for batch in batches {
-            changes.append(&mut batch.changes);
-        }
-        let truncations = changes
-            .iter()
-            .filter(|change| matches!(change, Change::Truncate(_)))
-            .count();
+        let priority = queue::priority(batches);
         let answer = {
             let mut state = self.state.borrow_mut();
             if let Some(poison) = &state.poison {
                 return Err(poison.error());
             }
+            if !state.throttle.admits(priority) {
+                return Ok(Some(Shortage::Allowance));
+            }
             match if sync { Ok(()) } else { state.mark.relax() } {
-                Ok(()) => self.committer.send(Turn { changes, sync }),
+                Ok(()) => {}
                 Err(error) => return Err(poison(&mut state, &error)),
             }
+            self.committer.send(Turn {
+                operations: batches
+                    .iter()
+                    .map(|batch| batch.operation.clone())
+                    .collect(),
+                bytes,
+                priority,
+                sync,
+            })
         };
-        let result = match rt::file::answer(answer).await {
-            Some(result) => result,
-            None => Err(io::Error::other("the log writer thread has exited")),
-        };
+        let gone = || Refusal::Failure(io::Error::other("the log writer thread has exited"));
+        let result = rt::file::answer(answer).await;
         let mut state = self.state.borrow_mut();
-        match result {
+        match result.unwrap_or_else(|| Err(gone())) {
             Ok(extent) => {
-                state.committed(extent, sync, truncations);
-                Ok(())
+                // A row takes space in the journal and in a table.
+                state.throttle.consume(2 * bytes);
+                if priority == Priority::Data || state.queue.is_empty() {
+                    state.throttle.resume();
+                }
+                state.committed(extent, sync, queue::truncations(batches));
+                Ok(None)
             }
-            Err(error) => Err(poison(&mut state, &error)),
+            Err(Refusal::Shortage(error)) => Ok(Some(Shortage::System(error))),
+            Err(Refusal::Failure(error)) => Err(poison(&mut state, &error)),
         }
+    }
+
+    /// Puts `batches` back into the queue, and waits until the next attempt is due. A failure poisons the log.
+    async fn wait(&self, batches: Vec<Batch>, shortage: Shortage) {
+        let (delay, is_synced) = {
+            let mut state = self.state.borrow_mut();
+            let is_overtaken = queue::requeue(&mut state.queue, batches);
+            match state.throttle.wait(shortage) {
+                Ok(_) if is_overtaken => return,
+                Ok(delay) => (delay, state.index_synced + 1 >= state.extent.end),
+                Err(error) => return drop(poison(&mut state, &error)),
+            }
+        };
+        if !is_synced {
+            // What was written before reaches the disk as promised. The next turn reports a failure.
+            let sync = Batch {
+                operation: Operation::Records(Vec::new()),
+                sync: true,
+                done: Box::new(drop),
+            };
+            drop(self.commit(&[sync], 0).await);
+        }
+        rt::sleep(delay).await;
+    }
+}
+
+fn payload_bytes(operation: &Operation) -> u64 {
+    match operation {
+        Operation::Records(records) => records
+            .iter()
+            .map(|record| record.payload.len() as u64)
+            .sum(),
+        Operation::Truncate(_) | Operation::Purge(_) => 0,
     }
 }
 
 fn poison(state: &mut State, error: &io::Error) -> io::Error {
+    let directory = state.throttle.directory();
     state
         .poison
-        .get_or_insert_with(|| Poison::new("writing to the log", error))
+        .get_or_insert_with(|| Poison::new(directory, "writing to the log", error))
         .error()
 }
 
@@ -286,17 +334,15 @@ impl Log for RowLog {
             return done(Ok(()));
         }
         let sync = records.iter().any(|record| record.sync);
-        let bytes = records.iter().map(|record| record.payload.len()).sum();
-        let changes = records.into_iter().map(Change::Put).collect();
-        self.queue(changes, bytes, sync, done);
+        self.queue(Operation::Records(records), sync, done);
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(vec![Change::Truncate(last)])
+        self.queue_change(Operation::Truncate(last))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(vec![Change::Purge(through)])
+        self.queue_change(Operation::Purge(through))
     }
 
     fn read(
@@ -316,9 +362,8 @@ impl Log for RowLog {
                 return Ok(records);
             }
             // What is not in memory has been committed.
-            let rows = self.shared.rows.clone();
-            let cold = range.start..range.end.min(recent);
-            rt::file::blocking(move || recovery::read(&rows, cold, bytes_max)).await
+            self.read_committed(range.start..range.end.min(recent), bytes_max)
+                .await
         })
     }
 
@@ -335,7 +380,19 @@ impl Log for RowLog {
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(Vec::new())
+        self.queue_change(Operation::Records(Vec::new()))
+    }
+
+    fn lacks_room(&self) -> Option<String> {
+        self.shared.state.borrow().throttle.lacks_room()
+    }
+
+    fn space(&self) -> Option<Space> {
+        Some(self.shared.state.borrow().throttle.space())
+    }
+
+    fn limit_growth(&self, bytes: u64) {
+        self.shared.state.borrow_mut().throttle.set_allowance(bytes);
     }
 
     fn report_synced(&self) {
@@ -348,6 +405,9 @@ impl Log for RowLog {
 
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
+            if self.shared.state.borrow_mut().throttle.close() {
+                return Ok(());
+            }
             self.sync().await?;
             let mut state = self.shared.state.borrow_mut();
             let end = state.extent.end;

@@ -6,19 +6,20 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{Keyspace, PersistMode};
 
-use crate::database::{self, fatal};
+use crate::database::{self, fatal, io_error};
 use crate::error::Fatal;
 use crate::log::shutdown_marker::Found;
 
 use super::super::memory::MaxByIndex;
 use super::super::{Cut, Position, Progress, Record, Recovery};
 use super::end::{End, EndFile};
+use super::engine::Engine;
 use super::thread::Extent;
 
 /// Folder of the database inside the log's directory.
-const DATABASE: &str = "rows";
+pub(super) const DATABASE: &str = "rows";
 
 /// Whether a log of this kind lies in `directory`.
 pub(in crate::log) fn is_in(directory: &Path) -> bool {
@@ -32,9 +33,7 @@ const PROGRESS_ROWS: u64 = 4096;
 
 /// What the directory held.
 pub(super) struct Recovered {
-    pub(super) database: Database,
-    pub(super) rows: Keyspace,
-    pub(super) state: Keyspace,
+    pub(super) engine: Engine,
     pub(super) end_file: EndFile,
     pub(super) sizes: VecDeque<u64>,
     pub(super) extent: Extent,
@@ -58,9 +57,6 @@ impl Recovered {
     }
 }
 
-/// Threads of the engine for flushes and compactions.
-const WORKER_THREADS: usize = 2;
-
 pub(super) fn recover(
     directory: &Path,
     found: Found,
@@ -69,14 +65,8 @@ pub(super) fn recover(
     let path = directory.join(DATABASE);
     let is_new = !path.exists();
     let failed = |error| fatal(&path, error);
-    let database = database::open(&path, |builder| builder.worker_threads(WORKER_THREADS))?;
-    let rows = database
-        .keyspace("log", KeyspaceCreateOptions::default)
-        .map_err(failed)?;
-    let state = database
-        .keyspace("state", KeyspaceCreateOptions::default)
-        .map_err(failed)?;
-    let purged = match state.get(PURGED_KEY).map_err(failed)? {
+    let engine = Engine::open(&path)?;
+    let purged = match engine.state.get(PURGED_KEY).map_err(failed)? {
         Some(bytes) => Some(decode_position(&bytes).ok_or_else(|| Fatal::Corrupt {
             what: format!(
                 "{}: the row `purged` has {} bytes",
@@ -89,9 +79,7 @@ pub(super) fn recover(
     let (end_file, end) =
         EndFile::open(directory).map_err(|error| Fatal::io("opening", directory, error))?;
     let mut recovered = Recovered {
-        database,
-        rows,
-        state,
+        engine,
         end_file,
         sizes: VecDeque::new(),
         extent: Extent::default(),
@@ -104,6 +92,7 @@ pub(super) fn recover(
     database::guarded(&path, || recovered.scan(&path, progress))?;
     recovered.judge(&path, end, found)?;
     let settled = recovered
+        .engine
         .database
         .persist(PersistMode::SyncAll)
         .map_err(failed);
@@ -118,12 +107,12 @@ pub(super) fn recover(
 impl Recovered {
     /// Reads every row, in order, and checks it.
     fn scan(&mut self, path: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), Fatal> {
-        let bytes_total = self.database.disk_space().unwrap_or(0);
+        let bytes_total = self.engine.database.disk_space().unwrap_or(0);
         let mut next = self.purged.map(|purged| purged.index + 1);
         let corrupt = |what: String| Fatal::Corrupt {
             what: format!("{}: {what}", path.display()),
         };
-        for row in self.rows.iter() {
+        for row in self.engine.rows.iter() {
             let (key, value) = row.into_inner().map_err(|error| fatal(path, error))?;
             let good = match self.last {
                 Some(last) => format!("the last valid record is index {}", last.index),
@@ -210,7 +199,7 @@ pub(super) fn read(
     let mut bytes = 0;
     let keys = range.start.to_be_bytes()..range.end.to_be_bytes();
     for (next, row) in (range.start..).zip(rows.range(keys)) {
-        let (key, value) = row.into_inner().map_err(io::Error::other)?;
+        let (key, value) = row.into_inner().map_err(io_error)?;
         let record = decode_row(&key, &value).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -240,7 +229,7 @@ pub(super) fn encode_position(position: Position) -> [u8; POSITION_BYTES] {
     bytes
 }
 
-fn decode_position(bytes: &[u8]) -> Option<Position> {
+pub(super) fn decode_position(bytes: &[u8]) -> Option<Position> {
     let number = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     (bytes.len() == POSITION_BYTES).then_some(Position {
         term: number(0)?,

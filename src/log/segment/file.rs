@@ -1,17 +1,15 @@
 //! One segment file: its names, its header, its descriptors, and plain access to its bytes.
 
-use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::format::{SEGMENT_HEADER_BYTES, Seed, SegmentHeader, Splice};
-use crate::limits::LOG_RESERVE_BYTES;
+use crate::disk;
 use crate::rt::file::AlignedBuffer;
 
 const SEGMENT_SUFFIX: &str = ".segment";
@@ -58,28 +56,6 @@ fn disk_syncs_with_write(device: u64) -> bool {
             .is_some_and(|found| found.trim() == text)
     };
     says("fua", "1") || says("write_cache", "write through")
-}
-
-/// Whether the disk that `place` lies on has room for so many bytes more, and leaves some for the vote.
-///
-/// # Errors
-/// `StorageFull` where it has not; as statvfs(2).
-pub(super) fn expect_room(place: &Path, bytes: u64) -> io::Result<()> {
-    let name = CString::new(place.as_os_str().as_bytes())?;
-    // SAFETY: zeros are a value of it, and both pointers are to what outlives the call.
-    let (result, found) = unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        (libc::statvfs(name.as_ptr(), &mut found), found)
-    };
-    if result != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let free = found.f_bavail.saturating_mul(found.f_frsize);
-    // ramfs, tmpfs without a limit and some FUSE file systems report no size.
-    match found.f_blocks != 0 && free < bytes.saturating_add(LOG_RESERVE_BYTES) {
-        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-        false => Ok(()),
-    }
 }
 
 /// An open segment. Shared with the helper threads that read and sync it.
@@ -200,19 +176,19 @@ impl SegmentFile {
     /// Allocates blocks for a write that makes the file longer, so that it cannot run out of space.
     ///
     /// # Errors
-    /// As [`expect_room`].
-    pub(super) fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        expect_room(&self.path, bytes)?;
+    /// `ENOSPC` unless `reserve_bytes` stay free.
+    pub(super) fn allocate(&self, offset: u64, bytes: u64, reserve_bytes: u64) -> io::Result<()> {
+        disk::require_free(&self.path, bytes + reserve_bytes)?;
         let (fd, mode) = (self.buffered_fd(), libc::FALLOC_FL_KEEP_SIZE);
         // SAFETY: the call takes no pointers, and `self` keeps the descriptor open.
         if unsafe { libc::fallocate(fd, mode, offset as libc::off_t, bytes as libc::off_t) } == 0 {
             return Ok(());
         }
         let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::ENOSPC | libc::EDQUOT) => Err(error),
+        match disk::is_full(&error) {
+            true => Err(error),
             // Not every file system supports it. The write reports any real failure.
-            _ => Ok(()),
+            false => Ok(()),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without a gap, of [`Options::segment_bytes`] each
-//! (a single frame larger than that makes its segment longer). They are allocated, or filled with zeros,
+//! (less on a tight disk; a single frame larger than that makes its segment longer). They are allocated, or filled with zeros,
 //! ahead of use by a thread of their own (`preallocator`) and, once purged, renamed to `.spare` and reused.
 //! `mark` beside them tells the boot and the last stop.
 //!
@@ -78,7 +78,8 @@ pub(super) use self::recovery::is_in;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -87,19 +88,24 @@ use std::rc::Rc;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use self::state::{Operation, State};
+use self::state::State;
 use crate::error::Fatal;
 use crate::rt;
 use preallocator::{Preallocator, SegmentPool};
 
 use super::directory::DirectoryLock;
+use super::failure_marker;
+use super::queue::Operation;
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
-use super::{Done, Log, Options, Position, Progress, Record, Recovery};
+use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
 
 /// The segment log. See the module's text.
 pub struct SegmentLog {
     shared: Rc<Shared>,
+    segment_bytes: u64,
+    /// The last allowance was a segment or less.
+    is_tight: Cell<bool>,
 }
 
 /// What the log's handle and its writer task have in common.
@@ -118,15 +124,17 @@ impl SegmentLog {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let (mut mark, found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        let has_failed = failure_marker::drop_cache(directory)?;
+        let (mut mark, mut found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        found.boot_changed |= has_failed;
         let mut recovered = recovery::recover(directory, found, progress)?;
         let writing = |error| Fatal::io("writing to", directory, error);
 
         let mut workshop = SegmentPool {
             directory: directory.to_owned(),
+            handle: File::open(directory).map_err(writing)?,
             segment_bytes: options.segment_bytes,
             spares: preallocator::spares_in(
-                directory,
                 std::mem::take(&mut recovered.spares),
                 options.segment_bytes,
             ),
@@ -146,6 +154,7 @@ impl SegmentLog {
         }
         let acknowledged_may_be_lost = found.acknowledged_may_be_lost(is_new);
         mark.open(acknowledged_may_be_lost).map_err(writing)?;
+        failure_marker::clear(directory).map_err(writing)?;
 
         let recovery = Recovery {
             records: recovered.index.len(),
@@ -156,13 +165,18 @@ impl SegmentLog {
         };
         let signal = Rc::new(Signal::default());
         let shared = Rc::new(Shared {
-            state: RefCell::new(State::new(recovered, mark, &options)),
+            state: RefCell::new(State::new(directory, recovered, mark, &options)),
             signal: signal.clone(),
             preallocator: Preallocator::start(workshop).map_err(writing)?,
             _lock: lock,
         });
         rt::spawn(writer::run(signal, Rc::downgrade(&shared)));
-        Ok((SegmentLog { shared }, recovery))
+        let log = SegmentLog {
+            shared,
+            segment_bytes: options.segment_bytes,
+            is_tight: Cell::new(false),
+        };
+        Ok((log, recovery))
     }
 
     /// Queues a change that is not a record; resolves when it is durable.
@@ -286,19 +300,26 @@ impl Log for SegmentLog {
     }
 
     fn lacks_room(&self) -> Option<String> {
-        self.shared.state.borrow().lacks_room.clone()
+        self.shared.state.borrow().throttle.lacks_room()
+    }
+
+    fn space(&self) -> Option<Space> {
+        Some(self.shared.state.borrow().throttle.space())
+    }
+
+    fn limit_growth(&self, bytes: u64) {
+        self.shared.state.borrow_mut().throttle.set_allowance(bytes);
+        let is_tight = bytes <= self.segment_bytes;
+        if !self.is_tight.replace(is_tight) && is_tight {
+            self.shared.preallocator.delete_spares();
+        }
     }
 
     /// What waits for room was acknowledged to nobody: it is given up, and the next start looks at the log as
     /// behind a kill.
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let lacks_room = {
-                let mut state = self.shared.state.borrow_mut();
-                state.is_closing = true;
-                state.lacks_room.is_some()
-            };
-            if lacks_room {
+            if self.shared.state.borrow_mut().throttle.close() {
                 return Ok(());
             }
             self.sync().await?;

@@ -2,7 +2,7 @@
 //! zero-fills a file.
 
 use std::collections::VecDeque;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use std::thread::JoinHandle;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use futures::channel::oneshot;
 
+use crate::disk;
 use crate::limits;
-use crate::log::directory;
 use crate::log::fault::{self, Access, Faults};
 use crate::rt;
+use crate::rt::file::BLOCK_BYTES;
 
 use super::file::{self, Fill, SegmentFile};
 
@@ -32,11 +33,14 @@ enum Job {
         segments: Vec<Arc<SegmentFile>>,
         reply: oneshot::Sender<io::Result<()>>,
     },
+    DeleteSpares,
 }
 
 /// The thread's state; also used directly while the log opens.
 pub(super) struct SegmentPool {
     pub(super) directory: PathBuf,
+    /// The directory, kept open so that a purge needs no descriptor.
+    pub(super) handle: File,
     pub(super) segment_bytes: u64,
     pub(super) spares: VecDeque<PathBuf>,
     pub(super) faults: Option<Faults>,
@@ -52,12 +56,16 @@ impl SegmentPool {
         go_on: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
         fault::check(&self.faults, Access::Prepare)?;
+        let bytes = match self.spares.is_empty() {
+            true => self.fitting_bytes(),
+            false => self.segment_bytes,
+        };
         if self.spares.is_empty() {
-            file::expect_room(&self.directory, self.segment_bytes)?;
+            disk::require_free(&self.directory, bytes + limits::LOG_RESERVE_BYTES)?;
         }
         let fresh = file::spare_path(&self.directory, sequence);
         let spare = self.spares.pop_front().unwrap_or_else(|| fresh.clone());
-        let header = match file::initialise(&spare, sequence, self.segment_bytes, fill, go_on) {
+        let header = match file::initialise(&spare, sequence, bytes, fill, go_on) {
             Ok(header) => header,
             Err(error) => {
                 // A half-filled file would keep the disk full; an old spare is worth keeping.
@@ -71,15 +79,34 @@ impl SegmentPool {
         };
         let path = file::segment_path(&self.directory, sequence);
         fs::rename(&spare, &path)?;
-        directory::sync(&self.directory)?;
+        self.handle.sync_all()?;
+        // After a failure the next attempt replaces the file, which has no frames.
         Ok(Arc::new(SegmentFile::open(path, header)?))
     }
 
+    /// The size of a new segment: the configured one, or less on a tight disk.
+    fn fitting_bytes(&self) -> u64 {
+        let share = disk::free_bytes(&self.directory) / limits::SEGMENT_FREE_DIVISOR;
+        let share = share - share % BLOCK_BYTES as u64;
+        share.max(limits::SEGMENT_BYTES_MIN).min(self.segment_bytes)
+    }
+
+    fn delete_spares(&mut self) {
+        for path in self.spares.drain(..) {
+            remove_spare(&path);
+        }
+    }
+
     /// Takes the files of dropped segments out of the log, oldest first, so that a crash half-way
-    /// leaves no hole. Keeps a few as spares.
+    /// leaves no hole. Keeps a few as spares, unless the disk is tight.
     pub(super) fn retire(&mut self, segments: &[(PathBuf, u64, u64)]) -> io::Result<()> {
+        let is_tight = self.fitting_bytes() < self.segment_bytes;
+        if is_tight {
+            self.delete_spares();
+        }
         for (path, sequence, bytes) in segments {
-            if self.spares.len() < limits::LOG_SPARES_MAX && *bytes == self.segment_bytes {
+            let is_wanted = !is_tight && self.spares.len() < limits::LOG_SPARES_MAX;
+            if is_wanted && *bytes == self.segment_bytes {
                 let spare = file::spare_path(&self.directory, *sequence);
                 fs::rename(path, &spare)?;
                 self.spares.push_back(spare);
@@ -87,7 +114,7 @@ impl SegmentPool {
                 fs::remove_file(path)?;
             }
         }
-        directory::sync(&self.directory)
+        self.handle.sync_all()
     }
 }
 
@@ -138,6 +165,11 @@ impl Preallocator {
         answer
     }
 
+    /// Frees the disk space of the spare files.
+    pub(super) fn delete_spares(&self) {
+        self.send(Job::DeleteSpares);
+    }
+
     /// Gives back segments that the log no longer needs, oldest first.
     pub(super) async fn retire(&self, segments: Vec<Arc<SegmentFile>>) -> io::Result<()> {
         let (reply, answer) = oneshot::channel();
@@ -185,25 +217,28 @@ fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool)
                 drop(segments);
                 let _ = reply.send(workshop.retire(&files));
             }
+            Job::DeleteSpares => workshop.delete_spares(),
         }
     }
 }
 
 /// Removes what an interrupted preparation left and lists the spare files that can be used again.
-pub(super) fn spares_in(
-    directory: &Path,
-    spares: Vec<(u64, PathBuf)>,
-    segment_bytes: u64,
-) -> VecDeque<PathBuf> {
+pub(super) fn spares_in(spares: Vec<(u64, PathBuf)>, segment_bytes: u64) -> VecDeque<PathBuf> {
     let mut kept = VecDeque::new();
     for (_, path) in spares {
         let usable = kept.len() < limits::LOG_SPARES_MAX
             && fs::metadata(&path).is_ok_and(|data| data.len() == segment_bytes);
         if usable {
             kept.push_back(path);
-        } else if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(directory = %directory.display(), file = %path.display(), "cannot remove a spare segment: {error}");
+        } else {
+            remove_spare(&path);
         }
     }
     kept
+}
+
+fn remove_spare(path: &Path) {
+    if let Err(error) = fs::remove_file(path) {
+        tracing::warn!(file = %path.display(), "cannot remove a spare segment: {error}");
+    }
 }

@@ -2,38 +2,32 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::channel::oneshot;
 
 use crate::limits;
+use crate::log::queue::{self, Batch, Operation};
 use crate::log::shutdown_marker::ShutdownMarker;
+use crate::log::space::{Priority, Throttle};
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 
 use super::super::fault::{self, Access, Faults, Poison};
 use super::super::memory::{MaxByIndex, Memory};
-use super::super::{Done, Options, Position, Record};
+use super::super::{Done, Options, Record};
 use super::file::{Fill, SegmentFile};
 use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES, Splice};
 use super::index::{Index, OFFSET_MAX};
 use super::preallocator::Preallocator;
 use super::recovery::Recovered;
 
-/// One thing that was asked of the log.
-pub(super) enum Operation {
-    Records(Vec<Record>),
-    Truncate(Option<Position>),
-    Purge(Position),
-}
-
-impl Operation {
-    /// Bytes that it takes in a frame.
-    fn frame_bytes(&self) -> u64 {
-        match self {
-            Operation::Records(records) => records_bytes(records),
-            Operation::Truncate(_) => format::record_bytes(0) as u64,
-            Operation::Purge(_) => format::record_bytes(format::PURGE_BYTES) as u64,
-        }
+/// Bytes that an operation takes in a frame.
+fn frame_bytes(operation: &Operation) -> u64 {
+    match operation {
+        Operation::Records(records) => records_bytes(records),
+        Operation::Truncate(_) => format::record_bytes(0) as u64,
+        Operation::Purge(_) => format::record_bytes(format::PURGE_BYTES) as u64,
     }
 }
 
@@ -42,13 +36,6 @@ fn records_bytes(records: &[Record]) -> u64 {
         .iter()
         .map(|record| format::record_bytes(record.payload.len()) as u64)
         .sum()
-}
-
-/// An operation that waits for its write, and who is told about it.
-pub(super) struct Batch {
-    pub(super) operation: Operation,
-    pub(super) sync: bool,
-    pub(super) done: Done,
 }
 
 /// What the writer task is in the middle of.
@@ -94,10 +81,7 @@ pub(super) struct State {
     buffer: AlignedBuffer,
     mark: ShutdownMarker,
     pub(super) faults: Option<Faults>,
-    /// What the disk says while the next frame waits for room.
-    pub(super) lacks_room: Option<String>,
-    /// Nobody waits for that any more.
-    pub(super) is_closing: bool,
+    pub(super) throttle: Throttle,
 }
 
 /// How far the log had been written when a sync began.
@@ -108,7 +92,12 @@ pub(super) struct Point {
 }
 
 impl State {
-    pub(super) fn new(recovered: Recovered, mark: ShutdownMarker, options: &Options) -> Self {
+    pub(super) fn new(
+        directory: &Path,
+        recovered: Recovered,
+        mark: ShutdownMarker,
+        options: &Options,
+    ) -> Self {
         let Recovered {
             index,
             segments,
@@ -144,8 +133,7 @@ impl State {
             buffer: AlignedBuffer::new(),
             mark,
             faults: options.faults.clone(),
-            lacks_room: None,
-            is_closing: false,
+            throttle: Throttle::new(directory),
         }
     }
 
@@ -156,7 +144,7 @@ impl State {
     /// Refuses everything from here on; the first reason stays.
     pub(super) fn set_poison(&mut self, doing: &str, error: &io::Error) -> io::Error {
         self.poison
-            .get_or_insert_with(|| Poison::new(doing, error))
+            .get_or_insert_with(|| Poison::new(self.throttle.directory(), doing, error))
             .error()
     }
 
@@ -209,20 +197,17 @@ impl State {
 
     /// What the next frame takes from the queue, with its bytes: as much as the soft bound allows.
     pub(super) fn take_turn(&mut self) -> (Vec<Batch>, u64) {
-        let mut bytes = FRAME_HEADER_BYTES as u64;
-        let mut turn = Vec::new();
-        while let Some(batch) = self.queue.front() {
-            let more = batch.operation.frame_bytes();
-            if !turn.is_empty() && bytes + more > limits::LOG_FRAME_BYTES_SOFT as u64 {
-                break;
-            }
-            bytes += more;
-            if matches!(batch.operation, Operation::Truncate(_)) {
-                self.truncations_queued -= 1;
-            }
-            turn.extend(self.queue.pop_front());
-        }
-        (turn, bytes)
+        let header_bytes = FRAME_HEADER_BYTES as u64;
+        let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
+        let (turn, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
+        self.truncations_queued -= queue::truncations(&turn);
+        (turn, header_bytes + bytes)
+    }
+
+    /// Takes back a turn that has to wait. Returns whether a purge has overtaken it.
+    pub(super) fn requeue(&mut self, turn: Vec<Batch>) -> bool {
+        self.truncations_queued += queue::truncations(&turn);
+        queue::requeue(&mut self.queue, turn)
     }
 
     pub(super) fn has_queued(&self) -> bool {
@@ -240,11 +225,12 @@ impl State {
             return false;
         }
         let bytes = FRAME_HEADER_BYTES as u64 + records_bytes(records);
-        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 {
+        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.admits(Priority::Data) {
             return false;
         }
         self.prepare_ahead(preallocator);
-        self.has_room(bytes) || (self.rotate_to_ready() && self.has_room(bytes))
+        let fits = self.has_room(bytes) || (self.rotate_to_ready() && self.has_room(bytes));
+        fits && self.allocate(bytes, Priority::Data).is_ok()
     }
 
     /// Writes `records` through the page cache. The caller has asked `takes_plain`.
@@ -344,6 +330,7 @@ impl State {
 
     /// Counts the frame just written.
     pub(super) fn advance(&mut self, frame_bytes: u64) {
+        self.throttle.consume(frame_bytes);
         self.offset += frame_bytes;
         self.frame_next += 1;
     }
@@ -447,11 +434,12 @@ impl State {
         end <= tail.bytes() || (bytes > tail.capacity() && end <= OFFSET_MAX && self.is_roomy())
     }
 
-    /// Whether the disk takes a frame that makes its file longer. Others have their place already.
-    pub(super) fn expect_room(&self, bytes: u64) -> io::Result<()> {
-        let tail = self.tail();
-        match bytes > tail.capacity() {
-            true => tail.allocate(self.offset, bytes + 2 * BLOCK_BYTES as u64),
+    /// Allocates the blocks for a frame that makes the last segment longer. Others have theirs already.
+    pub(super) fn allocate(&self, bytes: u64, priority: Priority) -> io::Result<()> {
+        let (tail, block) = (self.tail(), BLOCK_BYTES as u64);
+        let end = self.offset.next_multiple_of(block) + bytes.next_multiple_of(block);
+        match end > tail.bytes() {
+            true => tail.allocate(self.offset, end - self.offset, priority.reserve_bytes()),
             false => Ok(()),
         }
     }

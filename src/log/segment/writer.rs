@@ -4,18 +4,21 @@
 use std::io;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use crate::disk;
 use crate::limits;
 use crate::log::fault::{self, Access};
+use crate::log::queue::{self, Batch};
 use crate::log::signal::Signal;
+use crate::log::space::{Priority, Shortage};
 use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
 use crate::rt::{self, blocking};
 
 use super::file::SegmentFile;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::index::OFFSET_MAX;
-use super::state::{Batch, Phase};
+use super::state::Phase;
 use super::{Shared, preallocator};
 
 /// Runs until the log's handle is dropped.
@@ -67,12 +70,18 @@ impl Shared {
 
     /// Writes the next frame from the queue and tells its batches.
     async fn write_turn(&self) {
-        let (turn, bytes) = {
+        let (mut turn, bytes) = {
             let mut state = self.state.borrow_mut();
             state.phase = Phase::Writing;
             state.take_turn()
         };
-        let result = self.write_frame(&turn, bytes).await;
+        let priority = queue::priority(&turn);
+        let result = match self.make_room(bytes, priority).await {
+            Ok(None) => self.write_frame(&turn, bytes).await,
+            // After an error the turn is refused with the rest of the queue.
+            Ok(Some(shortage)) => self.wait(std::mem::take(&mut turn), shortage).await,
+            Err(error) => Err(error),
+        };
         {
             let mut state = self.state.borrow_mut();
             state.phase = Phase::Idle;
@@ -90,7 +99,6 @@ impl Shared {
     }
 
     async fn write_frame(&self, turn: &[Batch], bytes: u64) -> io::Result<()> {
-        self.make_room(bytes).await?;
         let sync = turn.iter().any(|batch| batch.sync);
         let large = bytes > limits::LOG_FRAME_BYTES_LARGE as u64;
         let mut buffer = self.state.borrow_mut().take_buffer();
@@ -187,70 +195,69 @@ impl Shared {
         Ok(())
     }
 
-    /// Sees to it that a frame of `bytes` fits behind the last one, waiting for a new segment
-    /// where it must, and for room on the disk. Nothing of the frame is written before: a disk that is
-    /// full does no harm to the log.
-    async fn make_room(&self, bytes: u64) -> io::Result<()> {
+    /// Makes room for a frame of `bytes` after the last one, waiting for a new segment if need be, or returns what
+    /// is lacking. Nothing of the frame is written before, so a shortage does the log no harm.
+    async fn make_room(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
         if bytes > OFFSET_MAX - 2 * SEGMENT_HEADER_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!("a log record of {bytes} bytes is too large for a segment"),
             ));
         }
+        if !self.state.borrow().throttle.admits(priority) {
+            return Ok(Some(Shortage::Allowance));
+        }
+        let rotated = self.rotate_for(bytes).await;
+        let mut state = self.state.borrow_mut();
+        let allocated = match rotated {
+            // Without a new segment, these small frames make the last one longer.
+            Err(error) if priority == Priority::Data || !disk::is_shortage(&error) => Err(error),
+            _ => state.allocate(bytes, priority),
+        };
+        match allocated {
+            Err(error) if disk::is_shortage(&error) => return Ok(Some(Shortage::System(error))),
+            allocated => allocated?,
+        }
+        if priority == Priority::Data || !state.has_queued() {
+            state.throttle.resume();
+        }
+        Ok(None)
+    }
+
+    /// Moves on to the next segment unless the last one takes a frame of `bytes`.
+    async fn rotate_for(&self, bytes: u64) -> io::Result<()> {
         loop {
             let answer = {
                 let mut state = self.state.borrow_mut();
                 state.prepare_ahead(&self.preallocator);
                 match state.has_room(bytes) {
-                    true => None,
+                    true => return Ok(()),
                     false if state.rotate_to_ready() => continue,
-                    false => Some(state.take_preparing(&self.preallocator)),
+                    false => state.take_preparing(&self.preallocator),
                 }
             };
-            let fits = answer.is_none();
-            let result = match answer {
-                None => self.state.borrow().expect_room(bytes),
-                Some(answer) => {
-                    let segment = file::answer(answer).await;
-                    let segment = segment.unwrap_or_else(|| Err(preallocator::gone()));
-                    segment.map(|segment| self.state.borrow_mut().set_ready(segment))
-                }
-            };
-            if self.waits_for_room(&result) {
-                // What was written before reaches the disk as promised.
-                let (segments, point) = self.state.borrow_mut().begin_sync();
-                self.sync_segments(&segments).await?;
-                self.state.borrow_mut().finish_sync(point);
-                rt::sleep(Duration::from_millis(limits::LOG_ROOM_AGAIN_MS)).await;
-                continue;
-            }
-            result?;
-            if fits {
-                return Ok(());
-            }
+            let segment = file::answer(answer).await;
+            let segment = segment.unwrap_or_else(|| Err(preallocator::gone()))?;
+            self.state.borrow_mut().set_ready(segment);
         }
     }
 
-    /// Takes note whether the disk is full, and says so once. Answers whether to wait for room.
-    fn waits_for_room(&self, result: &io::Result<()>) -> bool {
-        let mut state = self.state.borrow_mut();
-        let full = result.as_ref().err().filter(|error| {
-            let is_full = [libc::ENOSPC, libc::EDQUOT].map(Some);
-            is_full.contains(&error.raw_os_error()) && !state.is_closing
-        });
-        let waits = full.is_some();
-        match (full, state.lacks_room.is_some()) {
-            (Some(error), false) => {
-                tracing::error!("disk full: the log is waiting for space: {error}");
-                state.lacks_room = Some(error.to_string());
+    /// Puts `turn` back into the queue, and waits until the next attempt is due.
+    async fn wait(&self, turn: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
+        let (delay, (segments, point)) = {
+            let mut state = self.state.borrow_mut();
+            let is_overtaken = state.requeue(turn);
+            let delay = state.throttle.wait(shortage)?;
+            if is_overtaken {
+                return Ok(());
             }
-            (None, true) if result.is_ok() => {
-                tracing::info!("disk space available again: log writes resumed");
-                state.lacks_room = None;
-            }
-            _ => {}
-        }
-        waits
+            (delay, state.begin_sync())
+        };
+        // What was written before reaches the disk as promised.
+        self.sync_segments(&segments).await?;
+        self.state.borrow_mut().finish_sync(point);
+        rt::sleep(delay).await;
+        Ok(())
     }
 
     /// Makes what was written before durable, for those who asked; plain appends go on meanwhile.

@@ -7,7 +7,7 @@
 use super::state_machine::StateMachine;
 
 /// How long after the last try the next may begin, in ms.
-const TRY_AGAIN_MS: u64 = 1000;
+pub(super) const TRY_AGAIN_MS: u64 = 1000;
 
 /// How far the log has come, and when to look.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +35,11 @@ impl Growth {
     pub fn count_again(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
         self.try_after_ms = now_ms + TRY_AGAIN_MS;
+    }
+
+    /// By how much the log has grown since the last checkpoint began.
+    pub fn grown_bytes(&self) -> u64 {
+        self.grown_bytes
     }
 
     /// Another node's checkpoint covers all that the log has.

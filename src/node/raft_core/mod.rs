@@ -18,6 +18,7 @@ mod apply_tests;
 mod backlog;
 mod catalog;
 mod degraded;
+mod disk_space;
 mod growth;
 mod install;
 #[cfg(test)]
@@ -74,6 +75,7 @@ use super::raft_status::{Authority, Degradation, News, NodeStatus, Proposer, Raf
 
 use catalog::CatalogKeeper;
 use degraded::Condition;
+use disk_space::DiskSpace;
 use leaving::Leaving;
 use memory::MemoryKeeper;
 use reports::Reports;
@@ -113,6 +115,7 @@ pub struct Raft {
     pub replication_id: Cell<Option<u64>>,
     pub leaving: Leaving,
     pub condition: Condition,
+    disk_space: DiskSpace,
     /// The last leader that was known, with its address.
     pub last_leader: RefCell<Option<Member>>,
     /// How often another one came to be known.
@@ -299,14 +302,16 @@ impl Raft {
         }
     }
 
-    /// Starts a checkpoint when the log has grown past `log_bytes_max`. About ten times a second.
+    /// Starts a checkpoint when the log has grown past `log_bytes_max`, or the disk is getting full. About ten times a
+    /// second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::steady_ms();
-        if self.state_machine.is_splitting()
-            || !self
+        let has_grown = !self.state_machine.is_splitting()
+            && self
                 .state_machine
-                .take_due(self.log.bytes(), log_bytes_max, now_ms)
-        {
+                .take_due(self.log.bytes(), log_bytes_max, now_ms);
+        let needs_space = self.manage_disk_space(now_ms);
+        if !has_grown && !needs_space {
             return;
         }
         let group = self.group.clone();

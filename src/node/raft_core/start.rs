@@ -39,6 +39,7 @@ use crate::rt::{self, Parker};
 
 use super::catalog::CatalogKeeper;
 use super::degraded::Condition;
+use super::disk_space::DiskSpace;
 use super::leaving::Leaving;
 use super::memory::MemoryKeeper;
 use super::migration::migrate;
@@ -204,8 +205,7 @@ pub async fn start_raft_on(
     let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
     let cluster_id = Rc::new(ClusterId::of(meta.clone(), &group).await?);
     let copies = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
-    let finder = finder(config, address.as_ref())?;
-    let promise = Promise::of(meta.clone())?;
+    let (finder, promise) = (finder(config, &address)?, Promise::of(meta.clone())?);
     let digests = Rc::new(Digests::new(layout.shards));
     let cluster = transport.zip(address).map(|(transport, address)| {
         let (relay, eventual) = between_nodes(&group, &transport, &parker);
@@ -259,6 +259,7 @@ pub async fn start_raft_on(
         clockwork,
         shards_recovering: Cell::new(layout.shards),
         fresh_told_ms: Cell::new(0),
+        disk_space: DiskSpace::default(),
         leaving: Leaving::default(),
         last_leader: RefCell::new(None),
         leader_changes: Cell::new(0),
@@ -287,8 +288,8 @@ fn between_nodes(
 }
 
 /// What looks for other nodes, where the settings say how.
-fn finder(config: &Config, own: Option<&NodeAddress>) -> Result<Option<Finder>, Fatal> {
-    let own = own.filter(|_| !config.discover().is_empty());
+fn finder(config: &Config, own: &Option<NodeAddress>) -> Result<Option<Finder>, Fatal> {
+    let own = own.as_ref().filter(|_| !config.discover().is_empty());
     let finder = own.map(|own| Finder::start(config.discover(), own));
     finder.transpose().map_err(Fatal::Setup)
 }

@@ -232,7 +232,9 @@ impl StateMachine {
             .await
             .unwrap_or(Err("the node is stopping".to_string()));
         let writer = captured.map_err(io::Error::other)?;
-        self.sync_log(position.index).await?;
+        if !self.sync_log(position.index).await? {
+            writer.mark_ahead_of_log();
+        }
         self.sync_map().await?;
         let meta = writer.finish().await?;
         Ok(meta_of(&meta.origin))
@@ -256,20 +258,23 @@ impl StateMachine {
 
     /// Waits until the log is durable up to `index`. A member applies what a quorum of others has
     /// committed, so its own log may lag, and startup takes a log that ends before the checkpoint for
-    /// one that lost files.
-    async fn sync_log(&self, index: u64) -> io::Result<()> {
+    /// one that lost files. Returns `false` if the log is waiting for the space that this checkpoint will free.
+    async fn sync_log(&self, index: u64) -> io::Result<bool> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has(crate::rt::sim::Bug::CheckpointAheadOfLog) {
-            return Ok(());
+            return Ok(true);
         }
         let Some(log) = &self.log else {
-            return Ok(());
+            return Ok(true);
         };
         let stopping = || io::Error::other("the node is stopping");
         let (log, begun) = (log.upgrade().ok_or_else(stopping)?, Moment::now());
         let timeout = Duration::from_millis(CHECKPOINT_LOG_SYNC_MS_MAX);
         while log.synced() < index {
             let is_logged = log.last().is_some_and(|last| last.index >= index);
+            if is_logged && log.space().is_some_and(|space| space.is_waiting) {
+                return Ok(false);
+            }
             if !is_logged || log.lacks_room().is_some() || begun.elapsed() > timeout {
                 let why = format!("the log is not durable up to index {index}");
                 return Err(io::Error::other(why));
@@ -277,7 +282,7 @@ impl StateMachine {
             let recheck = Duration::from_millis(LOG_ROOM_AGAIN_MS);
             net::within(recheck, log.sync()).await.transpose()?;
         }
-        Ok(())
+        Ok(true)
     }
 }
 

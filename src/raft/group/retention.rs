@@ -7,11 +7,14 @@
 //!
 //! Who does not lead knows of nobody's log and forgets its own up to its checkpoint. A new leader
 //! gives a checkpoint to whoever lacks what it forgot as a follower.
+//!
+//! A node that is short of disk space retains nothing: see [`Group::reclaim_log`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
 use crate::limits::{CHECKPOINT_KNOWN_MS_MAX, FOLLOWER_HEARD_LEASES, LAGGING_CHECKPOINTS_MAX};
@@ -27,6 +30,8 @@ pub(super) struct Retention {
     ends: RefCell<VecDeque<u64>>,
     /// How many were completed.
     completed: Cell<u64>,
+    /// A task of [`Group::reclaim_log`] is running.
+    is_reclaiming: Cell<bool>,
 }
 
 /// A complete checkpoint, as far as the log before it goes.
@@ -71,15 +76,72 @@ impl Group {
     /// is done after this resolves.
     pub(super) async fn forget_log(&self, index: u64) {
         let completed = self.vote_state.retention.complete(index);
-        // Nothing goes that is not in a checkpoint of which openraft knows.
+        self.await_known(index).await;
+        let group = self.clone();
+        rt::spawn(async move { group.forget_before(completed).await });
+    }
+
+    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`: it purges nothing beyond.
+    async fn await_known(&self, index: u64) {
         let known = |now: &RaftMetrics<Types>| {
             let end = now.snapshot.as_ref().map(|end| end.index);
             (end >= Some(index)).then_some(())
         };
         let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_KNOWN_MS_MAX);
         self.watch_until(deadline, known).await.ok();
-        let group = self.clone();
-        rt::spawn(async move { group.forget_before(completed).await });
+    }
+
+    /// Purges all that the newest checkpoint covers, even if a follower lacks it. Call it repeatedly while the disk
+    /// is short of space.
+    pub fn reclaim_log(&self) {
+        let (Some(log), Some(checkpoint)) = (self.log.upgrade(), self.applier.checkpoint()) else {
+            return;
+        };
+        let end = checkpoint.position;
+        if log.purged().is_some_and(|purged| purged.index >= end.index) {
+            return;
+        }
+        // A core that waits for appends to save a vote would purge only after them, and they wait for the purge.
+        if self.is_core_stuck() && log.last().is_some_and(|last| last.index >= end.index) {
+            let group = self.clone();
+            rt::spawn(async move {
+                group.pending.removals.update(|count| count + 1);
+                if let Err(error) = log.purge(end).await {
+                    group.proposals.poison(&error);
+                }
+            });
+        }
+        if !self.vote_state.retention.is_reclaiming.replace(true) {
+            let group = self.clone();
+            rt::spawn(async move {
+                group.purge_to_checkpoint().await;
+                group.vote_state.retention.is_reclaiming.set(false);
+            });
+        }
+    }
+
+    /// Returns when openraft has purged the log up to the newest checkpoint, or has stopped.
+    async fn purge_to_checkpoint(&self) -> Option<()> {
+        while !self.stopping.get() {
+            let index = self.applier.checkpoint()?.position.index;
+            self.raft.trigger().snapshot().await.ok()?;
+            self.await_known(index).await;
+            self.raft.trigger().purge_log(index).await.ok()?;
+            let purged = |now: &RaftMetrics<Types>| now.purged.map(|purged| purged.index);
+            let is_done = |now: &RaftMetrics<Types>| (purged(now) >= Some(index)).then_some(());
+            let deadline = Instant::now() + self.lease();
+            self.watch_until(deadline, is_done).await.ok()?;
+            let known = purged(&self.raft.metrics().borrow_watched());
+            if known >= Some(self.applier.checkpoint()?.position.index) {
+                break;
+            }
+            // Elected before it learned of a purge, openraft would try forever to replicate purged entries.
+            let actual = self.log.upgrade()?.purged().map(|purged| purged.index);
+            if known < actual && self.is_leader() && !self.pending.is_blocked() {
+                self.transfer(None).await.ok();
+            }
+        }
+        Some(())
     }
 
     /// Forgets more and more of the log that a checkpoint covers, as followers come to have it or go

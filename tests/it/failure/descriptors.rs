@@ -48,7 +48,7 @@ fn maxclients(connection: &mut Connection) -> u64 {
 }
 
 /// Sets the soft limit of a running process, and returns the previous one.
-fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
+pub(super) fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
     let (process, resource) = (process_id as i32, libc::RLIMIT_NOFILE);
     // SAFETY: zeros are an rlimit, and both calls take a local.
     unsafe {

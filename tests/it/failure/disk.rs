@@ -1,6 +1,7 @@
 //! Disks that fill, fail, or cannot be written.
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -73,6 +74,21 @@ impl Mounted {
             &["-p", "-o", "0", "-l", "48m", path(&image)]
         ));
         drop(fs::write(below.join("junk"), vec![1; 48 << 20]));
+    }
+
+    /// Takes all free space but `kib`.
+    pub fn fill(&self, kib: u64) {
+        let mut options = fs::File::options();
+        let options = options.create(true).append(true);
+        let mut filler = options.open(self.place.join("filler")).expect("a filler");
+        while filler.write_all(&[1; 64 * 1024]).is_ok() {}
+        let bytes = filler.metadata().expect("a filler").len();
+        filler.set_len(bytes - kib * 1024).expect("a filler");
+    }
+
+    /// Undoes [`Mounted::fill`].
+    pub fn free(&self) {
+        fs::remove_file(self.place.join("filler")).expect("a filler");
     }
 
     fn remount(&self, options: &str) {

@@ -6,9 +6,12 @@ mod descriptors;
 mod disk;
 mod host;
 mod kernel;
+mod open_files;
 mod script_memory;
 mod space;
 mod start;
+mod tight;
+mod writeback;
 
 pub use disk::Mounted;
 

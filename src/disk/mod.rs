@@ -1,0 +1,120 @@
+//! What all storage code needs from the file system: free space, the errors that pass, and reads that
+//! come from the disk and not from the page cache.
+//!
+//! Invariants
+//! - A lack of space or of descriptors is a *shortage*: storage waits for its end, and fails only on other errors.
+//! - Recovery reads no file before [`drop_cache`] has run on it.
+//!
+//! Not done here: I/O on a core (`rt`), and what to do about a tight disk (`log`, `node`).
+
+mod page_cache;
+
+pub use page_cache::drop_cache;
+
+use std::ffi::CString;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// The interval between attempts to open a file while no descriptor is free.
+const OPEN_RETRY: Duration = Duration::from_millis(50);
+
+/// The size of a file system, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Capacity {
+    /// What an unprivileged process can still allocate.
+    pub available: u64,
+    pub total: u64,
+}
+
+/// The capacity of the file system that holds `path`.
+///
+/// # Errors
+/// As statvfs(3).
+pub fn capacity(path: &Path) -> io::Result<Capacity> {
+    let name = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
+    let (result, found) = unsafe {
+        let mut found: libc::statvfs = std::mem::zeroed();
+        (libc::statvfs(name.as_ptr(), &mut found), found)
+    };
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(Capacity {
+        available: found.f_bavail.saturating_mul(found.f_frsize),
+        total: found.f_blocks.saturating_mul(found.f_frsize),
+    })
+}
+
+/// Free bytes on the file system that holds `path`. `u64::MAX` if it reports no size, as ramfs and some FUSE file
+/// systems do, or an error: the next write then has the verdict.
+pub fn free_bytes(path: &Path) -> u64 {
+    match capacity(path) {
+        Ok(Capacity { available, total }) if total > 0 => available,
+        _ => u64::MAX,
+    }
+}
+
+/// Checks that `bytes` are free on the file system that holds `path`.
+///
+/// # Errors
+/// `ENOSPC` if they are not.
+pub fn require_free(path: &Path, bytes: u64) -> io::Result<()> {
+    match free_bytes(path) < bytes {
+        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+        false => Ok(()),
+    }
+}
+
+/// Whether the disk is full or the quota used up.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    )
+}
+
+/// Whether the process or the system is out of file descriptors.
+pub fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
+/// Whether the error is a shortage of space or descriptors, which may end without a restart.
+pub fn is_shortage(error: &io::Error) -> bool {
+    is_full(error) || lacks_descriptors(error)
+}
+
+/// Repeats `open` for as long as it fails for lack of descriptors. Blocks, so it is not for a core.
+///
+/// # Errors
+/// Any other error of `open`.
+pub fn retry_open<T>(path: &Path, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut is_logged = false;
+    loop {
+        match open() {
+            Err(error) if lacks_descriptors(&error) => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    let path = path.display();
+                    tracing::warn!("waiting for a file descriptor to open {path}: {error}");
+                }
+                std::thread::sleep(OPEN_RETRY);
+            }
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lack_of_descriptors_is_retried() {
+        let mut errors = [libc::EMFILE, libc::ENFILE, libc::EIO, libc::EMFILE].into_iter();
+        let open = || Err::<(), _>(io::Error::from_raw_os_error(errors.next().unwrap()));
+        let error = retry_open(Path::new("file"), open).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    }
+}

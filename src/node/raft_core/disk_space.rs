@@ -1,0 +1,162 @@
+//! Keeps the log from filling the disk.
+//!
+//! Only a checkpoint lets the log be purged, and it needs space first. So on a tight disk:
+//! - A checkpoint starts early, while it still fits.
+//! - The log may grow only into the space that the checkpoint will not need. Then writes wait.
+//! - The log is purged up to the checkpoint, even if a follower lacks it.
+//!
+//! If the checkpoint does not fit anyway, the log may take the rest of the disk: clients may yet delete keys.
+
+use std::cell::Cell;
+
+use crate::limits::{
+    CHECKPOINT_NO_SPACE_RETRY_MS, CHECKPOINT_RESERVE_BYTES, LOG_RESERVE_BYTES, LOG_STEP_BYTES_MIN,
+    LOG_STEP_FREE_DIVISOR,
+};
+
+use super::Raft;
+use super::growth::TRY_AGAIN_MS;
+
+/// The state between two ticks.
+#[derive(Default)]
+pub struct DiskSpace {
+    /// The log's last index and its size at startup.
+    at_start: Cell<Option<(u64, u64)>>,
+    /// The last tick at which a checkpoint was running or was started.
+    checkpoint_ms: Cell<u64>,
+}
+
+/// What is on the disk, and what is free.
+#[derive(Debug, Clone, Copy)]
+struct Usage {
+    free_bytes: u64,
+    checkpoint_bytes: u64,
+    /// Of the log after the checkpoint.
+    uncovered_bytes: u64,
+}
+
+impl Usage {
+    /// An estimate of the next checkpoint's size, if it is a base and every write has added data.
+    fn needed_bytes(self) -> u64 {
+        self.checkpoint_bytes + self.uncovered_bytes
+    }
+
+    /// The least growth of the log that is worth a checkpoint.
+    fn step_bytes(self) -> u64 {
+        (self.free_bytes / LOG_STEP_FREE_DIVISOR).max(LOG_STEP_BYTES_MIN)
+    }
+
+    fn is_checkpoint_due(self) -> bool {
+        self.needed_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.step_bytes()
+    }
+
+    /// By how much the log may grow so that a checkpoint still fits, which may grow by as much.
+    fn spare_bytes(self) -> u64 {
+        let reserved_bytes = self.needed_bytes() + LOG_RESERVE_BYTES;
+        self.free_bytes.saturating_sub(reserved_bytes) / 2
+    }
+}
+
+impl Raft {
+    /// Limits and purges the log as the free space demands. Returns whether to start a checkpoint. About ten times a
+    /// second.
+    pub(super) fn manage_disk_space(&self, now_ms: u64) -> bool {
+        let Some(space) = self.log.space() else {
+            return false;
+        };
+        let (machine, state) = (&self.state_machine, &self.disk_space);
+        let is_receiving = machine.incoming.is_under_way();
+        if (space.is_waiting || self.log.bytes() > space.free_bytes) && !is_receiving {
+            self.group.reclaim_log();
+        }
+        if machine.is_writing() {
+            // The free space now excludes a part of the checkpoint, so the last allowance stands.
+            state.checkpoint_ms.set(now_ms);
+            return false;
+        }
+        let usage = self.disk_usage(space.free_bytes);
+        let (has_failed, checkpoint_index) = {
+            let status = machine.status.borrow();
+            (status.last_failed, status.last_index)
+        };
+        let is_too_large = has_failed && machine.store.ran_out_of_space();
+        let is_possible = !is_receiving
+            && !machine.is_splitting()
+            && self.sequencer.position().index > checkpoint_index
+            && space.free_bytes >= 2 * CHECKPOINT_RESERVE_BYTES;
+        // While checkpoints fail for another reason, their space stays free. Otherwise the log can always advance.
+        self.log
+            .limit_growth(match has_failed && !is_too_large && is_possible {
+                true => usage.spare_bytes(),
+                false => usage.spare_bytes().max(usage.step_bytes()),
+            });
+        let pause_ms = match (has_failed, is_too_large) {
+            (false, _) => 0,
+            (true, false) => TRY_AGAIN_MS,
+            (true, true) => CHECKPOINT_NO_SPACE_RETRY_MS,
+        };
+        let starts = is_possible
+            && (space.is_waiting || usage.is_checkpoint_due())
+            && now_ms >= state.checkpoint_ms.get() + pause_ms;
+        if starts {
+            state.checkpoint_ms.set(now_ms);
+        }
+        starts
+    }
+
+    fn disk_usage(&self, free_bytes: u64) -> Usage {
+        let at_start = self.disk_space.at_start.get().unwrap_or_else(|| {
+            let last_index = self.log.last().map_or(0, |last| last.index);
+            (last_index, self.log.bytes())
+        });
+        self.disk_space.at_start.set(Some(at_start));
+        let status = self.state_machine.status.borrow();
+        // A checkpoint in the middle of the replay resets the growth, and covers only a part of the log.
+        let replayed_bytes = match status.last_index < at_start.0 {
+            true => at_start.1.min(self.log.bytes()),
+            false => 0,
+        };
+        let newest = self.state_machine.store.newest();
+        Usage {
+            free_bytes,
+            checkpoint_bytes: newest.map_or(0, |newest| newest.bytes()),
+            uncovered_bytes: status.growth.grown_bytes().max(replayed_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Grows the log by 1 MiB at a time until a checkpoint is due.
+    fn when_due(disk_bytes: u64, checkpoint_bytes: u64) -> Usage {
+        let usage = |uncovered_bytes| Usage {
+            free_bytes: disk_bytes - checkpoint_bytes - uncovered_bytes,
+            checkpoint_bytes,
+            uncovered_bytes,
+        };
+        let mut usages = (0..).map(|mib| usage(mib * MIB));
+        usages.find(|usage| usage.is_checkpoint_due()).unwrap()
+    }
+
+    #[test]
+    fn a_checkpoint_starts_while_it_fits_beside_the_growing_log() {
+        for disk_bytes in [16 * MIB, 300 * MIB, 100_000 * MIB] {
+            for percent in [0, 10, 25, 40] {
+                let usage = when_due(disk_bytes, disk_bytes * percent / 100);
+                let allowance_bytes = usage.spare_bytes().max(usage.step_bytes());
+                let peak_bytes = usage.needed_bytes() + allowance_bytes;
+                assert!(peak_bytes < usage.free_bytes, "{usage:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_large_disk_starts_no_checkpoint_early() {
+        let usage = when_due(100_000 * MIB, 10_000 * MIB);
+        assert!(usage.uncovered_bytes > usage.checkpoint_bytes, "{usage:?}");
+    }
+}

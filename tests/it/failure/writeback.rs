@@ -1,0 +1,132 @@
+//! A restart after a failed writeback, while the page cache still holds what the disk does not.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::Mounted;
+use crate::kit::{Node, Value, bulk, ok, skip};
+
+const BLOCK_BYTES: usize = 4096;
+
+/// An ext4 file system whose free blocks cannot be written while it is broken. Metadata and existing files can.
+///
+/// Its image lies on a tmpfs, with holes where the free blocks are. A full tmpfs fails a write to a hole.
+struct FlakyDisk(Mounted);
+
+impl FlakyDisk {
+    fn mount() -> Option<FlakyDisk> {
+        let disk = FlakyDisk(Mounted::memory(40 * 1024)?);
+        fs::create_dir(disk.0.place().join("mount")).unwrap();
+        let mounted = disk.run(
+            "truncate -s 32m image && mkfs.ext4 -q -m 0 -b 4096 -E lazy_itable_init=0 image && \
+             fallocate -l 32m image && mount -o loop image mount",
+        );
+        if !mounted {
+            skip("cannot mount an ext4 loop device");
+        }
+        mounted.then_some(disk)
+    }
+
+    fn run(&self, script: &str) -> bool {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(self.0.place());
+        command.status().is_ok_and(|status| status.success())
+    }
+
+    fn data(&self) -> PathBuf {
+        self.0.place().join("mount/data")
+    }
+
+    /// Finds the free blocks by filling them with a pattern.
+    fn fail_new_blocks(&self) {
+        let (pattern, path) = ([0xa5; BLOCK_BYTES], self.0.place().join("mount/pattern"));
+        let mut file = File::create(&path).unwrap();
+        while file.write_all(&pattern).is_ok() {}
+        file.sync_all().unwrap();
+        drop(file);
+        fs::remove_file(path).unwrap();
+        assert!(self.run("sync -f mount"));
+        let image = fs::read(self.0.place().join("image")).unwrap();
+        let is_free: Vec<bool> = image
+            .chunks(BLOCK_BYTES)
+            .map(|block| block == pattern)
+            .collect();
+        let mut offset = 0;
+        for run in is_free.chunk_by(|one, other| one == other) {
+            let bytes = run.len() * BLOCK_BYTES;
+            assert!(!run[0] || self.run(&format!("fallocate -p -o {offset} -l {bytes} image")));
+            offset += bytes;
+        }
+        self.0.fill(0);
+    }
+
+    fn repair(&self) {
+        self.0.free();
+    }
+
+    /// Empties the page cache, as a reboot does.
+    fn remount(&self) {
+        crate::kit::eventually("the file system is unmounted", || self.run("umount mount"));
+        assert!(self.run("mount -o loop image mount"));
+    }
+}
+
+impl Drop for FlakyDisk {
+    fn drop(&mut self) {
+        self.run("umount -l mount");
+    }
+}
+
+/// `fail` makes a write fail. What is acknowledged after the restart must survive a reboot.
+fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
+    let Some(disk) = FlakyDisk::mount() else {
+        return;
+    };
+    let args = [&super::ARGS[..], &["--log-backend", backend]].concat();
+    let mut node = Node::start(&disk.data(), &args);
+    assert_eq!(node.connect().ask("SET before 1"), ok());
+    disk.fail_new_blocks();
+    fail(&mut node);
+    node.kill();
+    disk.repair();
+
+    let mut node = Node::start(&disk.data(), &args);
+    let mut connection = node.connect();
+    for number in 1..=5 {
+        assert_eq!(connection.ask("INCR after"), Value::Int(number));
+    }
+    node.stop();
+    disk.remount();
+    let mut node = Node::start(&disk.data(), &args);
+    let mut connection = node.connect();
+    assert_eq!(connection.ask("GET before"), bulk("1"));
+    assert_eq!(connection.ask("GET after"), bulk("5"));
+    node.stop();
+}
+
+/// An unsynced write that needs new blocks, and a synced one after it.
+fn fail_a_sync(node: &mut Node) {
+    let mut connection = node.connect();
+    let large = "x".repeat(1_500_000);
+    connection.ask(&format!("WITH DURABILITY low SET large {large}"));
+    assert_ne!(connection.ask("SET synced 1"), ok());
+}
+
+#[test]
+fn the_segment_log_recovers_from_the_disk_after_a_failed_sync() {
+    survives_a_reboot("segment", fail_a_sync);
+}
+
+#[test]
+fn the_fjall_log_recovers_from_the_disk_after_a_failed_sync() {
+    survives_a_reboot("fjall", fail_a_sync);
+}
+
+#[test]
+fn a_failed_checkpoint_leaves_a_directory_that_survives_a_reboot() {
+    survives_a_reboot("segment", |node| {
+        assert_ne!(node.connect().ask("SAVE"), ok());
+    });
+}
