@@ -265,9 +265,16 @@ pub async fn start_raft_on(
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
     };
-    raft.configure(config);
-    raft.spawn_syncs();
-    Ok(raft)
+    Ok(raft.started(config))
+}
+
+impl Raft {
+    /// Applies the settings and starts the periodic sync.
+    fn started(self, config: &Config) -> Raft {
+        self.configure(config);
+        self.spawn_syncs();
+        self
+    }
 }
 
 /// Whether another thread speaks for a busy core. In a simulation there is none that could.
