@@ -1,13 +1,13 @@
 //! Disks that fill, fail, or cannot be written.
 
+use std::ffi::CString;
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use super::{ARGS, check, check_restarted, is_root, set, set_until_refused};
-use crate::kit::{Node, Value, free_port, ok, run_to_end, skip};
+use crate::kit::{Node, Value, eventually, free_port, ok, run_to_end, skip};
 
 /// Something mounted below a directory of the test.
 pub struct Mounted {
@@ -76,19 +76,26 @@ impl Mounted {
         drop(fs::write(below.join("junk"), vec![1; 48 << 20]));
     }
 
-    /// Takes all free space but `kib`.
+    /// Resizes a tmpfs so that only `kib` are free. A node cannot react half-way, as it could to a growing file.
     pub fn fill(&self, kib: u64) {
-        let mut options = fs::File::options();
-        let options = options.create(true).append(true);
-        let mut filler = options.open(self.place.join("filler")).expect("a filler");
-        while filler.write_all(&[1; 64 * 1024]).is_ok() {}
-        let bytes = filler.metadata().expect("a filler").len();
-        filler.set_len(bytes - kib * 1024).expect("a filler");
+        let place = CString::new(path(&self.place)).expect("a path");
+        // It fails if the node has written meanwhile.
+        eventually("the tmpfs is resized", || {
+            // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
+            let found = unsafe {
+                let mut found: libc::statvfs = std::mem::zeroed();
+                assert_eq!(libc::statvfs(place.as_ptr(), &mut found), 0);
+                found
+            };
+            let bytes = (found.f_blocks - found.f_bfree) * found.f_frsize + kib * 1024;
+            let options = format!("remount,size={bytes}");
+            run("mount", &["-o", &options, path(&self.place)])
+        });
     }
 
     /// Undoes [`Mounted::fill`].
     pub fn free(&self) {
-        fs::remove_file(self.place.join("filler")).expect("a filler");
+        self.fill(64 * 1024);
     }
 
     fn remount(&self, options: &str) {

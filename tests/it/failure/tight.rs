@@ -1,6 +1,7 @@
 //! Disks that are much smaller than the log that is written to them.
 
 use std::fs;
+use std::time::Duration;
 
 use super::Mounted;
 use crate::kit::{Cluster, Connection, Node, Value, bulk, eventually, ok};
@@ -155,16 +156,23 @@ fn a_cluster_of_fjall_logs_on_small_disks_serves_with_a_follower_down() {
 /// Every log waits for space, and every Raft core for its log, to save a vote.
 #[test]
 fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
-    let Some((disks, cluster)) = cluster_on(64 * KIB, &["--log-segment-size", "1mb"]) else {
+    let Some((disks, mut cluster)) = cluster_on(64 * KIB, &["--log-segment-size", "1mb"]) else {
         return;
     };
-    let mut connection = cluster.connect(cluster.leader());
-    overwrite(&mut connection, 1, 50 * KIB, 160);
+    let leader = cluster.leader();
+    let mut connection = cluster.connect(leader);
+    overwrite(&mut connection, 1, 100 * KIB, 70);
     cluster.wait_for_all(3);
-    disks.iter().for_each(|disk| disk.fill(0));
     // Larger than a segment, so that no preallocated space takes it.
     let large = "x".repeat(1100 * KIB);
-    assert_ne!(connection.ask(&format!("SET large {large}")), ok());
+    eventually("the disks are full", || {
+        disks.iter().for_each(|disk| disk.fill(0));
+        connection.ask(&format!("SET large {large}")) != ok()
+    });
+    // Longer than the lease and an election timeout together.
+    cluster.pause(leader);
+    std::thread::sleep(Duration::from_millis(1500));
+    cluster.resume(leader);
     // Enough for a checkpoint, and not for the log.
     disks.iter().for_each(|disk| disk.fill(900));
     set(&mut cluster.connect(0), "large", &large);
@@ -186,6 +194,9 @@ fn spare_segments_are_deleted_when_the_disk_fills() {
         entries.any(|entry| entry.unwrap().path().extension() == Some("spare".as_ref()))
     };
     eventually("segments are recycled", has_spares);
-    disk.fill(0);
-    eventually("the spares are deleted", || !has_spares());
+    eventually("the spares are deleted", || {
+        // The purge may still be deleting segments.
+        disk.fill(0);
+        !has_spares()
+    });
 }
