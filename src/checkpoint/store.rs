@@ -191,7 +191,10 @@ fn work(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, bus
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         if let Err(error) = result {
-            tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
+            // The node retries its own on a full disk, and logs the first failure.
+            if !is_full || job.received {
+                tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
+            }
             job.queue.fail(&error);
             checkpoint_db.discard();
         }

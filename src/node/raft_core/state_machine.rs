@@ -394,6 +394,7 @@ impl Applier for StateMachine {
             };
             let began_ms = clock::now_ms();
             self.status.borrow_mut().began_ms = Some(began_ms);
+            let was_full = self.status.borrow().last_failed && self.store.ran_out_of_space();
             let result = self.write_checkpoint().await;
             writing.is_complete = result.is_ok();
             drop(writing);
@@ -412,6 +413,9 @@ impl Applier for StateMachine {
                     let [written_bytes, bytes] =
                         newest.map_or([0; 2], |newest| [newest.written_bytes(), newest.bytes()]);
                     tracing::info!(index, took_ms, written_bytes, bytes, "checkpoint complete");
+                }
+                Err(error) if was_full && self.store.ran_out_of_space() => {
+                    tracing::debug!("checkpoint failed again: {error}");
                 }
                 Err(error) => {
                     tracing::error!("checkpoint failed; keeping the previous one: {error}")
