@@ -310,6 +310,12 @@ impl Cluster {
         }
         machine.disk.machine_ended();
         machine.meta.machine_ended();
+        if self.setup.is_durable() && machine.disk.may_have_lost() {
+            let number = machine.number;
+            self.alarm(format!(
+                "node {number} acknowledged an unsynced entry, though no client wrote below high"
+            ));
+        }
     }
 
     /// Gives a machine without power its power back; its node is to be started.
