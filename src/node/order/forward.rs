@@ -24,6 +24,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 
 use crate::clock;
+use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_AGAIN_MS, UNSYNCED_GRACE_MS};
 use crate::node::raft_status::Authority;
@@ -141,7 +142,9 @@ pub enum Forwarded {
 
 impl Sequencer {
     /// Takes batches of another node.
-    pub fn submit_foreign(&self, foreign: Foreign) {
+    pub fn submit_foreign(&self, mut foreign: Foreign) {
+        // A follower that has just restarted may not have applied the minimum yet.
+        foreign.sync |= self.min_durability() >= Durability::High;
         self.state.borrow_mut().submit_foreign(foreign);
         self.parker.notify();
     }

@@ -75,17 +75,20 @@ impl Proxied {
 }
 
 impl Sequencer {
-    /// Sets the lowest level of proxied writes.
+    /// Sets the lowest level of other nodes' writes.
     pub fn set_min_durability(&self, level: Durability) {
         self.proxied.min_durability.set(Some(level));
+    }
+
+    pub(super) fn min_durability(&self) -> Durability {
+        self.proxied.min_durability.get().unwrap_or(Durability::Low)
     }
 
     /// Takes what another node asks for its clients. Resolves to the answer, or to `None` where certainly
     /// nothing was done. `None`: it is cut, or this node does not take it.
     pub fn take_guests(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let number = self.proxied.next.get();
-        let minimum = self.proxied.min_durability.get().unwrap_or(Durability::Low);
-        let submission = submission(request, GUEST | number, minimum)?;
+        let submission = submission(request, GUEST | number, self.min_durability())?;
         let (sender, answer) = oneshot::channel();
         let callers = &submission.local.callers;
         let guest = Proxied {
