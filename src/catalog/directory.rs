@@ -45,6 +45,12 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
     version::check(said).map_err(|why| Fatal::Setup(format!("{}: {why}", directory.display())))
 }
 
+/// The cluster version that the file has, if it can be read. Blocks.
+pub(super) fn stored_version(directory: &Path) -> Option<u16> {
+    let text = fs::read_to_string(directory.join(FILE)).ok()?;
+    text.trim().parse().ok()
+}
+
 /// Accepts a directory without the file only if release 1d47c92 created it.
 fn check_legacy(directory: &Path) -> Result<(), Fatal> {
     let meta = Meta::open(&directory.join("meta"))?;

@@ -15,7 +15,8 @@ use std::path::Path;
 
 use crate::log::directory;
 
-use super::{Catalog, Change, Row, Table};
+use super::directory::stored_version;
+use super::{Catalog, Change, Row, Table, version};
 
 const FILE: &str = "users";
 const LAYOUT: u8 = 1;
@@ -48,8 +49,19 @@ impl SavedUsers {
         Catalog::from_image(&self.image).ok()
     }
 
-    /// `None` if the file is missing or unusable. Blocks.
-    pub fn read(directory: &Path) -> Option<SavedUsers> {
+    /// The saved users, if they are certain to be the newest. Before cluster version 3 they are not: an older release
+    /// may have run in between. Blocks.
+    pub fn at_startup(directory: &Path) -> Option<SavedUsers> {
+        if stored_version(directory) >= Some(version::THIRD) {
+            return SavedUsers::read(directory);
+        }
+        // Else it would count once the version has risen. Best effort: it is rewritten after the catch-up.
+        let _ = fs::remove_file(directory.join(FILE));
+        None
+    }
+
+    /// `None` if the file is missing or unusable.
+    fn read(directory: &Path) -> Option<SavedUsers> {
         let path = directory.join(FILE);
         let read = fs::read(&path).and_then(|bytes| {
             let damaged = || io::Error::other("damaged, or written by a later release");
@@ -115,6 +127,21 @@ mod tests {
             assert_eq!(SavedUsers::decode(&flipped), None);
             assert_eq!(SavedUsers::decode(&bytes[..at]), None);
         }
+    }
+
+    #[test]
+    fn the_file_counts_only_once_no_older_release_can_have_run() {
+        let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
+        let directory = directory.path();
+        let at_version = |version| {
+            crate::catalog::directory::raise(directory, version).unwrap();
+            SavedUsers::at_startup(directory)
+        };
+        saved.write(directory).unwrap();
+        assert_eq!(at_version(version::SECOND), None);
+        assert_eq!(at_version(version::THIRD), None);
+        saved.write(directory).unwrap();
+        assert_eq!(at_version(version::THIRD), Some(saved));
     }
 
     #[test]

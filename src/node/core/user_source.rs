@@ -36,7 +36,7 @@ pub struct UserFile {
 impl UserFile {
     /// Blocks.
     pub fn open(directory: &Path) -> Arc<UserFile> {
-        let saved = SavedUsers::read(directory);
+        let saved = SavedUsers::at_startup(directory);
         let at_start = { saved.as_ref() }
             .and_then(|saved| Some((saved.index, users(&saved.to_catalog()?).clone())));
         let digest = saved.map_or(0, |saved| saved.digest());

@@ -15,6 +15,7 @@ use crate::node::order::proxied::ELSEWHERE;
 use crate::node::order::proxy::Answers;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::raft_core::Raft;
+use crate::node::raft_status::NodeStatus;
 use crate::resp::{Error, encode, encode_error};
 use crate::shard::{Delivery, Ending, Host, Local, Shard, ShardMessage};
 use crate::slot::ShardSet;
@@ -249,11 +250,7 @@ impl Engine {
             }
             Message::CaughtUp => self.user_source.first_read_index_delivered(),
             Message::Open => self.startup.serve(),
-            Message::Status(stand) => {
-                self.stand = stand;
-                self.barrier.oom.follow(&self.stand, &self.memory);
-                self.out.pubsub.set_peers(self.has_other_nodes());
-            }
+            Message::Status(status) => self.take_status(status),
             Message::Forward(forwards) => self.take_forwards(forwards),
             Message::Forwarded(replies) => self.give_forwarded(replies, clients),
             Message::Routes(routes) => self.out.partition.routes = routes,
@@ -308,6 +305,12 @@ impl Engine {
                 }
             }
         }
+    }
+
+    fn take_status(&mut self, status: NodeStatus) {
+        self.stand = status;
+        self.barrier.oom.follow(&self.stand, &self.memory);
+        self.out.pubsub.set_peers(self.has_other_nodes());
     }
 
     /// Whether `question` needs the keys that this core's shard has lent.

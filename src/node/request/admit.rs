@@ -268,7 +268,9 @@ impl Engine {
     ) -> Option<Error> {
         if client.session.login.user().is_none() {
             if !self.knows_users() {
-                return (!is_harmless(spec)).then(|| self.no_users_yet());
+                // Even the catalog's older users may show that there is a password.
+                let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
+                return (!is_open || !is_harmless(spec)).then(|| self.no_users_yet());
             }
             let default = self.users.default_user();
             client.session.login.begin(default, self.leader_ms());
@@ -278,13 +280,8 @@ impl Engine {
         if login.is_stranger(user) {
             return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
         }
-        // The shard would check the script's calls against the older rules of its catalog.
-        let is_stale_script = spec.group == Group::Scripting
-            && spec.route == Route::Read
-            && self.user_source.saved().is_some()
-            && self.reads_now(client);
         let denied = match permits(user, spec, args) {
-            Ok(()) => return is_stale_script.then(|| self.loading(NO_DATA_YET)),
+            Ok(()) => return self.stale_script(client, spec),
             Err(denied) => denied,
         };
         let user = user.clone();
@@ -298,6 +295,13 @@ impl Engine {
         };
         self.out.note_refusal(&mut self.metrics, refused);
         Some(denied.error(&user, spec))
+    }
+
+    /// Refuses a restricted user's script whose calls the shard would check against older rules than the saved ones.
+    fn stale_script(&self, client: &Client, spec: &Spec) -> Option<Error> {
+        let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
+        let is_stale = is_script && self.user_source.saved().is_some() && self.reads_now(client);
+        is_stale.then(|| self.loading(NO_DATA_YET))
     }
 
     /// Of a request whose user nobody knows yet: it waits while the node may still hear from its cluster, as a
@@ -355,7 +359,7 @@ impl Engine {
             let Some((spec, db, args)) = queued_command(queued, &mut spans) else {
                 continue;
             };
-            if let Err(denied) = permits(&user, spec, args) {
+            let error = permits(&user, spec, args).err().map(|denied| {
                 let refused = Refused {
                     reason: denied.reason.name(),
                     context: "multi",
@@ -364,7 +368,9 @@ impl Engine {
                     client: client.line(),
                 };
                 self.out.note_refusal(&mut self.metrics, refused);
-                let error = denied.error_in_exec();
+                denied.error_in_exec()
+            });
+            if let Some(error) = error.or_else(|| self.stale_script(client, spec)) {
                 queued.clear();
                 let text = [error.0.as_bytes()];
                 mutation::write_slices(queued, REFUSED, mutation::MANY, db, &text);

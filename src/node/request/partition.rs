@@ -205,6 +205,8 @@ impl Engine {
         (spec, args): (&Spec, Args<'_>),
         slot: u16,
     ) {
+        // Unsynced at `high`, it would keep that group from voting after a power loss.
+        let level = self.durability(client.session.durability);
         let partition = &mut self.out.partition;
         each_script(spec, args, &mut |name, sha| {
             let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
@@ -222,7 +224,7 @@ impl Engine {
                 },
                 placement: Placement::Slot(slot),
                 command,
-                level: Durability::Low,
+                level: level.min(Durability::High),
             });
         });
     }

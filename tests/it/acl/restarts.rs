@@ -58,6 +58,12 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
         let script = "WITH CONSISTENCY stale EVAL_RO return(redis.call('get','k')) 0";
         assert!(narrowed.ask(script).is_error("LOADING"));
         assert!(narrowed.ask("GET k").is_error("NOPERM"));
+        if node == 0 {
+            assert_eq!(narrowed.ask("MULTI"), ok());
+            narrowed.ask("EVAL_RO return(redis.call('get','k')) 0");
+            assert_eq!(operator.ask("CONFIG SET consistency stale"), ok());
+            assert!(narrowed.ask("EXEC").elements()[0].is_error("LOADING"));
+        }
         cluster.kill(node);
     }
 
@@ -77,6 +83,7 @@ fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
     };
     cluster.begin(2);
     assert_eq!(cluster.connect(0).ask("CONFIG SET requirepass pw"), ok());
+    assert_eq!(log_in(&cluster, 0, "pw").ask("SAVE"), ok());
     (0..2).for_each(|node| cluster.kill(node));
     let remote = cluster.entrance(1).at(cluster.address(0).parse().unwrap());
     let auth = |cluster: &Cluster| {
@@ -91,6 +98,7 @@ fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
     std::fs::write(cluster.directory(0).join("users"), "damaged").unwrap();
     cluster.start(0, &[]);
     assert!(auth(&cluster).is_error("LOADING"));
+    assert!(open(&cluster, 0).ask("INFO").is_error("LOADING"));
     cluster.start(1, &[]);
     eventually("it knows its users", || auth(&cluster) == ok());
 }
