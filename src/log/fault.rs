@@ -36,11 +36,12 @@ pub(crate) struct Poison {
 }
 
 impl Poison {
-    /// Also leaves a note for the next recovery of the log in `directory`.
+    /// Also leaves a note for the next recovery of the log in `directory`, unless the write was [`Abandoned`].
     pub(crate) fn new(directory: &Path, doing: &str, error: &io::Error) -> Self {
         let text = format!("{doing} failed: {error}");
         tracing::error!("log failure, no further writes are acknowledged: {text}");
-        if let Err(error) = failure_marker::set(directory) {
+        let is_abandoned = error.get_ref().is_some_and(|inner| inner.is::<Abandoned>());
+        if !is_abandoned && let Err(error) = failure_marker::set(directory) {
             tracing::warn!("cannot record the log failure; reboot before restarting: {error}");
         }
         Poison {
@@ -53,3 +54,22 @@ impl Poison {
         io::Error::new(self.kind, self.text.clone())
     }
 }
+
+/// A write that was still waiting for space or a descriptor when the log was closed. It never reached the disk, so
+/// nothing is lost.
+#[derive(Debug)]
+pub(super) struct Abandoned(String);
+
+impl Abandoned {
+    pub(super) fn error(shortage: &io::Error) -> io::Error {
+        io::Error::new(shortage.kind(), Abandoned(shortage.to_string()))
+    }
+}
+
+impl std::fmt::Display for Abandoned {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Abandoned {}

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crate::disk;
 use crate::limits::{DISK_STALL_MS, LOG_RESERVE_BYTES, LOG_ROOM_AGAIN_MS, LOG_THROTTLE_POLL_MS};
 
+use super::fault::Abandoned;
 use super::{Record, Space};
 
 /// Why the next write cannot start.
@@ -113,10 +114,10 @@ impl Throttle {
     /// Records that the next write has to wait. Returns the time until the next attempt.
     ///
     /// # Errors
-    /// The shortage itself if the log is closing.
+    /// [`Abandoned`] if the log is closing.
     pub(super) fn wait(&mut self, shortage: Shortage) -> io::Result<Duration> {
         match shortage {
-            Shortage::System(error) if self.is_closing => return Err(error),
+            Shortage::System(error) if self.is_closing => return Err(Abandoned::error(&error)),
             Shortage::System(error) if disk::lacks_descriptors(&error) => {
                 if !std::mem::replace(&mut self.lacks_descriptors, true) {
                     tracing::error!("the log is waiting for a file descriptor: {error}");

@@ -459,6 +459,37 @@ fn a_full_disk_is_waited_for() {
     });
 }
 
+#[test]
+fn a_stop_on_a_full_disk_is_no_loss() {
+    run_test(async {
+        let directory = Scratch::new("full-stop");
+        let is_full = Arc::new(AtomicBool::new(false));
+        let full = is_full.clone();
+        let faults = move |access| match access == Access::Prepare && full.load(Ordering::Relaxed) {
+            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => Ok(()),
+        };
+        let options = Options {
+            faults: Some(Arc::new(faults)),
+            ..small()
+        };
+        let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
+        is_full.store(true, Ordering::Relaxed);
+        let one = |index| append(&*log, vec![record(1, index, &[7; 3000], false)]);
+        let last = (1..=1000).map(one).collect::<Vec<_>>().pop();
+        while log.lacks_room().is_none() {
+            crate::rt::sleep(Duration::from_millis(1)).await;
+        }
+        log.close().await.expect("a stop");
+        let last = last.unwrap().await.expect("done is called");
+        last.expect_err("it is abandoned");
+        kill(log).await;
+        let (log, recovery) = open_quietly(&directory, Backend::Segment, small()).expect("open");
+        assert!(!recovery.acknowledged_may_be_lost);
+        kill(log).await;
+    });
+}
+
 /// The purge covers records that are written and records that wait.
 #[test]
 fn a_purge_overtakes_appends_that_wait_for_space() {

@@ -8,8 +8,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use crate::database::{self, fatal};
 use crate::disk;
@@ -70,6 +71,18 @@ impl Engine {
             database,
             resume_free_bytes,
         })
+    }
+
+    /// Waits while a commit would wait for a flush. fjall's own wait never ends if that flush fails.
+    ///
+    /// # Errors
+    /// `Poisoned` if it does.
+    pub(super) fn await_capacity(&self) -> fjall::Result<()> {
+        while !self.is_paused() && self.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX {
+            self.database.persist(PersistMode::Buffer)?;
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Ok(())
     }
 
     pub(super) fn is_paused(&self) -> bool {

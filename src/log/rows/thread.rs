@@ -23,7 +23,9 @@ use super::recovery::{
 use crate::database::{io_error, reopen_error};
 use crate::disk;
 use crate::error::Fatal;
-use crate::limits::{LOG_RESERVE_BYTES, ROWS_REOPENS_MAX, ROWS_REOPENS_WINDOW_MS};
+use crate::limits::{
+    LOG_RESERVE_BYTES, ROWS_PAUSE_FREE_BYTES, ROWS_REOPENS_MAX, ROWS_REOPENS_WINDOW_MS,
+};
 use crate::log::Position;
 use crate::log::fault::{self, Access, Faults};
 use crate::log::queue::Operation;
@@ -176,10 +178,15 @@ impl Worker {
                 .any(removes)
                 .then(|| self.sizes.clone());
             let before = (self.extent, self.purged, self.sizes.len());
-            let result = self.write(&engine, turn);
-            let Err(error) = result else {
-                self.engine = Some(engine);
-                return self.end_file.commit(self.extent.end, turn.sync);
+            let written = self.write(&engine, turn);
+            let error = match written.map(|()| self.end_file.commit(self.extent.end, turn.sync)) {
+                Ok(Ok(())) => {
+                    self.engine = Some(engine);
+                    return Ok(());
+                }
+                // The turn may be repeated, so it is rolled back like one that failed in the database.
+                Ok(Err(error)) => error.into(),
+                Err(error) => error,
             };
             (self.extent, self.purged) = (before.0, before.1);
             match sizes {
@@ -214,6 +221,8 @@ impl Worker {
         tracing::warn!("a flush or compaction of the log's database failed: reopening it");
         match self.unexplained.0 > ROWS_REOPENS_MAX {
             true => Err(error),
+            // The log waits before it reopens the database, which would fail again at once.
+            false if is_full => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
             false => probe,
         }
     }
@@ -288,7 +297,10 @@ impl Worker {
             return Ok(());
         };
         let free_bytes = disk::free_bytes(&self.path);
-        if free_bytes / 4 < engine.disk_bytes() && self.is_worth_compacting(&engine, free_bytes) {
+        // Appends wait meanwhile, so a large database is compacted only when it has to be.
+        let disk_bytes = engine.disk_bytes();
+        let is_tight = free_bytes < (4 * disk_bytes).min(disk_bytes + ROWS_PAUSE_FREE_BYTES);
+        if is_tight && self.is_worth_compacting(&engine, free_bytes) {
             return self.compact(engine);
         }
         self.engine = Some(engine);
@@ -312,6 +324,7 @@ impl Worker {
     }
 
     fn write(&mut self, engine: &Engine, turn: &Turn) -> fjall::Result<()> {
+        engine.await_capacity()?;
         let mode = match turn.sync {
             true => PersistMode::SyncData,
             false => PersistMode::Buffer,

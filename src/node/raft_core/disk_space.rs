@@ -84,9 +84,11 @@ impl Raft {
             && !machine.is_splitting()
             && self.sequencer.position().index > checkpoint_index
             && space.free_bytes >= 2 * CHECKPOINT_RESERVE_BYTES;
-        // While checkpoints fail for another reason, their space stays free. Otherwise the log can always advance.
+        // While checkpoints fail for another reason, the space for one that fits stays free. Otherwise the log can
+        // always advance.
+        let fits = !is_too_large && usage.needed_bytes() <= usage.free_bytes;
         self.log
-            .limit_growth(match has_failed && !is_too_large && is_possible {
+            .limit_growth(match has_failed && fits && is_possible {
                 true => usage.spare_bytes(),
                 false => usage.spare_bytes().max(usage.step_bytes()),
             });
