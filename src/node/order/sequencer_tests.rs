@@ -448,7 +448,7 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
         state.turned_ms = now_ms;
         match client {
             Some(client) => state.submit(write(client), now_ms),
-            None => state.digest_due = crate::keyspace::OrderSlice::of_code(1),
+            None => state.digest_due = crate::keyspace::OrderSlice::of_code(0),
         }
         state.form_entry(0).unwrap().1
     };
