@@ -475,13 +475,15 @@ fn a_stop_on_a_full_disk_is_no_loss() {
         };
         let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
         is_full.store(true, Ordering::Relaxed);
-        let one = |index| append(&*log, vec![record(1, index, &[7; 3000], false)]);
-        let last = (1..=1000).map(one).collect::<Vec<_>>().pop();
+        let mut answers = Vec::new();
         while log.lacks_room().is_none() {
+            let index = answers.len() as u64 + 1;
+            assert!(index < 1000, "it never lacks room");
+            answers.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
         log.close().await.expect("a stop");
-        let last = last.unwrap().await.expect("done is called");
+        let last = answers.pop().unwrap().await.expect("done is called");
         last.expect_err("it is abandoned");
         kill(log).await;
         let (log, recovery) = open_quietly(&directory, Backend::Segment, small()).expect("open");
