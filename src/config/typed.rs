@@ -296,6 +296,14 @@ impl Config {
         }
     }
 
+    /// Whether this node's own configuration lists `db` in `eventual-databases`. The catalog overrides it.
+    pub fn lists_eventual(&self, db: u8) -> bool {
+        match self.value(Name::EventualDatabases) {
+            Value::List(numbers) => numbers.iter().any(|number| number.parse() == Ok(db)),
+            other => unreachable!("eventual-databases is {other:?}"),
+        }
+    }
+
     /// How often a node tells the others what has changed in eventual databases, in ms.
     pub fn eventual_sync_ms(&self) -> u64 {
         self.int(Name::EventualSyncMs) as u64

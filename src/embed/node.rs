@@ -105,7 +105,15 @@ impl Node {
 
     /// Begins a session: calls in order, transactions, levels of their own.
     pub fn session(&self) -> Session {
-        let core = self.0.layout.core_of(self.next_shard());
+        self.session_on(self.next_shard())
+    }
+
+    pub(super) fn session_per_shard(&self) -> impl Iterator<Item = Session> {
+        (0..self.0.layout.shards).map(|shard| self.session_on(shard))
+    }
+
+    fn session_on(&self, shard: usize) -> Session {
+        let core = self.0.layout.core_of(shard);
         Session::new(self.clone(), self.0.queues[core].clone())
     }
 

@@ -10,6 +10,7 @@ use crate::limits::DATABASES;
 use crate::sync::block_on;
 
 use super::node::Node;
+use super::session::Session;
 
 /// A node's readiness ([`Node::ready`]): a future of any executor, or [waited for](Ready::wait) by
 /// a thread.
@@ -50,32 +51,33 @@ impl Node {
     /// # Errors
     /// Those of the reads.
     pub(crate) async fn probe(&self, level: Consistency) -> Result<(), Error> {
-        // First, so that the setting is as fresh as `level`.
-        self.execute(["DBSIZE"])
-            .ignoring_renames()
-            .at(level)
-            .await?;
-        let setting = self
-            .execute(["CONFIG", "GET", "eventual-databases"])
-            .ignoring_renames()
-            .await?;
-        let eventual = match &setting {
+        let mut eventual = self.eventual_databases().await?;
+        while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
+            read_in(&self.session().at(level), db).await?;
+            // A restarted node may have learned the setting only during that read.
+            eventual = self.eventual_databases().await?;
+            if !eventual.contains(&db) {
+                break;
+            }
+        }
+        if let Some(db) = eventual.first() {
+            // Each core learns by a message of its own that the initial sync has ended.
+            for session in self.session_per_shard() {
+                read_in(&session, *db).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn eventual_databases(&self) -> Result<Vec<usize>, Error> {
+        let get = self.execute(["CONFIG", "GET", "eventual-databases"]);
+        let setting = get.ignoring_renames().await?;
+        let numbers = match &setting {
             Reply::Map(pairs) => pairs.first().and_then(|(_, value)| value.as_str()),
             _ => None,
         };
-        let eventual: Vec<&str> = eventual
-            .expect("the setting exists")
-            .split_whitespace()
-            .collect();
-        let is_eventual = |db: &String| eventual.contains(&db.as_str());
-        let mut databases = (0..DATABASES).map(|db| db.to_string());
-        let is_first_eventual = databases.next().as_ref().is_some_and(is_eventual);
-        if let Some(db) = databases.find(|db| is_eventual(db) != is_first_eventual) {
-            let session = self.session().at(level);
-            session.execute(["SELECT", &db]).ignoring_renames().await?;
-            session.execute(["DBSIZE"]).ignoring_renames().await?;
-        }
-        Ok(())
+        let numbers = numbers.expect("the setting exists").split_whitespace();
+        Ok(numbers.map(|db| db.parse().expect("a number")).collect())
     }
 
     async fn become_ready(self) -> Result<(), Error> {
@@ -104,4 +106,11 @@ impl Node {
         })
         .await;
     }
+}
+
+async fn read_in(session: &Session, db: usize) -> Result<(), Error> {
+    let select = session.execute(["SELECT", &db.to_string()]);
+    select.ignoring_renames().await?;
+    session.execute(["DBSIZE"]).ignoring_renames().await?;
+    Ok(())
 }

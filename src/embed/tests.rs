@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -493,6 +493,36 @@ fn ready_waits_for_eventual_databases() {
         second.execute(["GET", "k"]).wait().unwrap().as_str(),
         Some("v")
     );
+    for node in [first, second] {
+        node.stop().wait().unwrap();
+    }
+}
+
+/// Without a checkpoint, the restarted node learns from the log that database 0 is eventual.
+#[test]
+fn calls_made_before_a_restarted_node_has_a_leader_do_not_bypass_an_eventual_database() {
+    let cluster = Cluster::of(2);
+    let start = |number| {
+        let builder = cluster.builder(number).setting("eventual-databases", "0");
+        builder.cores(2).start().unwrap()
+    };
+    let nodes = [start(0), start(1)];
+    nodes.iter().for_each(|node| node.ready().wait().unwrap());
+    nodes.iter().for_each(|node| node.stop().wait().unwrap());
+
+    let first = start(0);
+    let mut context = Context::from_waker(Waker::noop());
+    let (mut ready, mut set) = (first.ready(), first.execute(["SET", "k", "v"]));
+    assert!(Pin::new(&mut ready).poll(&mut context).is_pending());
+    assert!(Pin::new(&mut set).poll(&mut context).is_pending());
+    let second = start(1);
+    ready.wait().unwrap();
+    let read = || first.execute(["GET", "k"]).wait().unwrap();
+    read();
+    match set.wait() {
+        Ok(_) => assert_eq!(read().as_str(), Some("v")),
+        Err(error) => assert!(error.text().starts_with("LOADING"), "{error}"),
+    }
     for node in [first, second] {
         node.stop().wait().unwrap();
     }

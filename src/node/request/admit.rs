@@ -320,11 +320,18 @@ impl Engine {
         self.are_users_known || !self.stand.has_peers()
     }
 
-    /// Whether a client got in by the saved users, and needs a catalog that the log has yet to bring: without one,
-    /// the node knows neither its version, nor its slots, nor its eventual databases.
+    /// Whether a request needs a catalog that the log has yet to bring: without one, the node knows neither its
+    /// version, nor its slots, nor its eventual databases.
+    ///
+    /// The embedding application has no user, and its calls wait for a leader as usual. Only those meant for an
+    /// eventual database are held: in the log they would reach the hidden replicated database of that number.
     fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
-        let is_user = client.session.login.user().is_some();
-        !self.catalog.has_begun() && self.stand.has_peers() && is_user && !is_harmless(spec)
+        if self.catalog.has_begun() || !self.stand.has_peers() || is_harmless(spec) {
+            return false;
+        }
+        let session = &client.session;
+        session.login.user().is_some()
+            || (self.config.lists_eventual(session.db) && is_eventual(spec))
     }
 
     pub(super) fn no_users_yet(&self) -> Error {
