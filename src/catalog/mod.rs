@@ -115,6 +115,7 @@ pub struct Catalog {
     settings: Settings,
     /// Those of the settings, lowered to the members' memory unless `script-max-memory` was set.
     script_limits: ScriptLimits,
+    script_data_bytes_max: Option<u64>,
     owners: Owners,
     source: Option<Source>,
     /// `None` in a cluster of one group.
@@ -135,6 +136,7 @@ impl Default for Catalog {
             version: version::FIRST,
             settings: Settings::default(),
             script_limits: ScriptLimits::default(),
+            script_data_bytes_max: None,
             owners: Owners::new(),
             source: None,
             partition: None,
@@ -266,6 +268,11 @@ impl Catalog {
         self.script_limits
     }
 
+    /// Bytes of data that a script may add, or get from one call. There is no limit once `script-max-memory` is set.
+    pub fn script_data_bytes_max(&self) -> Option<u64> {
+        self.script_data_bytes_max
+    }
+
     /// Whether a setting of the whole cluster has this value. An explicit `script-max-memory` is not its default,
     /// even if both are shown alike.
     pub fn has_setting(&self, name: &str, text: &str) -> bool {
@@ -371,11 +378,12 @@ impl Catalog {
             (self.source, settings.eventual) = (None, 0);
         }
         (self.version, self.settings) = (version, settings);
-        self.script_limits = settings.scripts;
+        (self.script_limits, self.script_data_bytes_max) = (settings.scripts, None);
         if version >= version::THIRD && !self.is_script_memory_set() {
             let members = self.script_memory_limits().map(|(_, bytes)| bytes as usize);
             self.script_limits.memory_bytes =
                 members.fold(settings.scripts.memory_bytes, usize::min);
+            self.script_data_bytes_max = Some(2 * self.script_limits.memory_bytes as u64);
         }
         Ok(())
     }

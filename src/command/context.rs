@@ -73,6 +73,8 @@ pub struct Context<'c> {
     pub publishes: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
+    /// The largest reply that the calling script may get.
+    pub reply_bytes_max: Option<u64>,
     /// The subscriber counts that were logged with the command ([`super::census`]).
     pub census: Option<&'c [u8]>,
 }

@@ -115,6 +115,7 @@ pub(super) fn run(
         }
         let no_writes = flags.no_writes;
         let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
+        calls.limit_data(catalog);
         let library = String::from_utf8_lossy(library);
         let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
         return outcome(reply);
@@ -151,6 +152,7 @@ pub(super) fn run(
         return Err(MEMORY_FULL);
     }
     let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
+    calls.limit_data(catalog);
     outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
 

@@ -55,6 +55,7 @@ mod resolve;
 mod runner;
 mod script_calls;
 mod script_cost;
+mod script_data;
 pub mod secret;
 mod side_effects;
 mod spec;

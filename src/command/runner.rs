@@ -13,6 +13,7 @@ use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::permission::Denied;
 use super::script_calls::Inner;
+use super::script_data::limit_reply;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC, run_transaction};
@@ -102,8 +103,12 @@ pub fn run_owned<L: Listener>(
 ) -> Reply<'static> {
     context.sink.ask(listener.asked());
     let aside = SideEffects::asked_for(spec, context, args);
-    let outcome = call(spec, context, args, listener);
-    let reply = outcome.unwrap_or_else(Reply::Error).into_owned();
+    let bytes_max = context.reply_bytes_max;
+    let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
+    let reply = match bytes_max {
+        Some(limit) => limit_reply(spec, reply, limit).into_owned(),
+        None => reply.into_owned(),
+    };
     if let Some(mut aside) = aside {
         aside.hear(spec, &reply);
         aside.note(spec, context, args);

@@ -20,6 +20,7 @@ use super::replicaof::READ_ONLY;
 use super::resolve::resolve;
 use super::runner::Listener;
 use super::script_cost::Sizes;
+use super::script_data::Growth;
 use super::spec::{Flags, Outcome, Reach, Route, Spec};
 use super::table::by_name;
 use super::transaction::each_place;
@@ -99,6 +100,7 @@ pub(super) struct Calls<'s, 'c> {
     db: u8,
     /// See [`Server::work`].
     work: u64,
+    growth: Growth,
     /// Of the `EVAL` or `FCALL`.
     args: Args<'s>,
     /// Read on first use.
@@ -125,9 +127,15 @@ impl<'s, 'c> Calls<'s, 'c> {
             allowed,
             no_writes,
             work: 0,
+            growth: Growth::new(None),
             args,
             census: None,
         }
+    }
+
+    /// Applies the limit on a script's data, which an application's commands do not have.
+    pub fn limit_data(&mut self, catalog: &Catalog) {
+        self.growth = Growth::new(catalog.script_data_bytes_max());
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
@@ -177,13 +185,17 @@ impl<'s, 'c> Calls<'s, 'c> {
             (false, true) => Sizes { context, db }.work_v1(spec, args),
             (false, false) => Sizes { context, db }.work_before(spec, args),
         };
+        let charge = self.growth.before(&Sizes { context, db }, spec, args)?;
         self.inner.listener().script_calls(db, spec, args);
         (self.context.in_script, self.context.sink.scanned) = (true, 0);
+        self.context.reply_bytes_max = self.growth.limit();
         let reply = self.inner.run(self.context, spec, db, args);
-        self.context.in_script = false;
+        (self.context.in_script, self.context.reply_bytes_max) = (false, None);
+        let context = &*self.context;
+        let sizes = Sizes { context, db };
+        self.growth.after(charge, &sizes, (spec, args), &reply);
         if !is_fast && !is_v1 {
-            let context = &*self.context;
-            self.work += Sizes { context, db }.work_after(spec, args, &reply);
+            self.work += sizes.work_after(spec, args, &reply);
         }
         Ok(reply)
     }

@@ -31,7 +31,8 @@ impl Sizes<'_, '_> {
         self.databases().map(Database::len).sum::<usize>() as u64
     }
 
-    fn measure(&self, key: &[u8], size: impl FnOnce(ValueRef<'_>) -> usize) -> u64 {
+    /// 0 if there is no such key.
+    pub fn measure(&self, key: &[u8], size: impl FnOnce(ValueRef<'_>) -> usize) -> u64 {
         let found = self
             .databases()
             .find_map(|one| one.peek(key, self.context.now_ms));

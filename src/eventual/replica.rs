@@ -320,6 +320,7 @@ impl Replica {
             is_legacy: false,
             publishes: true,
             in_script: false,
+            reply_bytes_max: None,
             census: None,
         };
         let mut ear = Ear {

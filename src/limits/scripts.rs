@@ -74,6 +74,13 @@ pub const SCRIPT_IMAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MIN: usize = 128 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
+/// What a key and an element count for in the data that a script adds, besides their bytes.
+pub const SCRIPT_KEY_BYTES: u64 = 64;
+pub const SCRIPT_ELEMENT_BYTES: u64 = 32;
+
+/// Bytes that a script writes before each further write is measured by two lookups. Few scripts get there.
+pub const SCRIPT_UNMEASURED_BYTES: u64 = 4 * 1024 * 1024;
+
 /// Replies within replies that a script may return: it can put a table into itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
 

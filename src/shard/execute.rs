@@ -263,6 +263,7 @@ impl<'d> Command<'d> {
             is_legacy: self.is_legacy,
             publishes: self.caller.is_some(),
             in_script: false,
+            reply_bytes_max: None,
             census: mutation::trailer(self.bytes, self.head, Trailer::Census),
         }
     }

@@ -346,6 +346,7 @@ impl Shard {
             is_legacy: false,
             publishes: true,
             in_script: false,
+            reply_bytes_max: None,
             census: None,
         }
     }

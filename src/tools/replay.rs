@@ -152,6 +152,7 @@ impl Replay {
             is_legacy: false,
             publishes: false,
             in_script: false,
+            reply_bytes_max: None,
             census: None,
         });
         if let Some(revised) = revised {

@@ -156,6 +156,8 @@ fn apply_metadata(
         // A file must not set anything else, such as a path.
         let refused = match known.find(|(known, _)| known.as_bytes() == name) {
             None => Some("this build has no such cluster-wide setting".into()),
+            // Setting this default would replace the limit that is fitted to the members' memory.
+            Some(("script-max-memory", default)) if default.as_bytes() == value => None,
             Some(_) if has_setting(node, name, value)? => None,
             Some(_) => refusal(node, &[b"CONFIG", b"SET", name, value])?,
         };

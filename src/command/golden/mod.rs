@@ -143,6 +143,7 @@ impl Scene {
             is_legacy: false,
             publishes: true,
             in_script: false,
+            reply_bytes_max: None,
             census: None,
         };
         let reply = match command(args) {

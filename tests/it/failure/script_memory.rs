@@ -133,3 +133,82 @@ fn the_default_is_lowered_only_from_cluster_version_3() {
     assert_eq!(client.ask("GET steps"), bulk("270"));
     assert!(limit_in_force(&mut client) <= 256 * MIB);
 }
+
+/// Each would add or copy gigabytes, with next to nothing on Lua's heap.
+const DATA_HOGS: [&str; 9] = [
+    "for i = 1, 3000 do redis.call('set', 'k' .. i, v) end",
+    "for i = 1, 3000 do redis.call('append', 'k' .. i % 7, v) end",
+    "for i = 1, 3000 do redis.call('rpush', 'k', v) end",
+    "for i = 1, 3000 do redis.call('hset', 'k', i, '') end for i = 1, 3000 do redis.call('hset', 'k', i, v) end",
+    "for i = 1, 3000 do redis.call('setbit', 'k' .. i, 8e6, 1) end",
+    "redis.call('rpush', 'k', v) for i = 1, 3000 do redis.call('copy', 'k', 'k' .. i, 'db', 1) end",
+    "redis.call('sadd', 'k', v) for i = 1, 3000 do redis.call('sunionstore', 'k' .. i, 'k') end",
+    "redis.call('set', 'k', v) local t = {} for i = 1, 3000 do t[i] = 'k' end redis.call('mget', unpack(t))",
+    "redis.call('sadd', 'k', v) redis.call('srandmember', 'k', -3000)",
+];
+
+fn with_a_megabyte(script: &str) -> String {
+    format!("local v = string.rep('x', 1e6) {script}")
+}
+
+/// A node whose scripts may add 128 MiB.
+fn small_node(directory: &std::path::Path) -> (Node, Connection) {
+    let mut node = Node::start(directory, &ARGS);
+    let mut client = node.connect();
+    leave_address_space(node.process_id(), 400 * MIB);
+    eventually("the node's report", || {
+        limit_in_force(&mut client) == 64 * MIB
+    });
+    (node, client)
+}
+
+#[test]
+fn a_script_cannot_exhaust_memory_by_writes_or_by_the_reply_to_a_call() {
+    for hog in DATA_HOGS {
+        let directory = tempfile::tempdir().unwrap();
+        let (_node, mut client) = small_node(directory.path());
+        let reply = client.call(&["EVAL", &with_a_megabyte(hog), "0"]).unwrap();
+        let names_remedy = || reply.text().contains("script-max-memory");
+        assert!(reply.is_error("OOM") && names_remedy(), "{hog}: {reply:?}");
+    }
+}
+
+#[test]
+fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts_the_bound() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_node, mut client) = small_node(directory.path());
+    let succeeds = |client: &mut Connection, script: &str| {
+        let reply = client.call(&["EVAL", &with_a_megabyte(script), "0"]);
+        assert_eq!(reply.unwrap(), Value::Nil, "{script}");
+    };
+    for step in [
+        "redis.call('set', 'k', v)",
+        "redis.call('set', i, v) redis.call('del', i)",
+        "redis.call('rpush', 'list', v) redis.call('lpop', 'list')",
+    ] {
+        succeeds(&mut client, &format!("for i = 1, 200 do {step} end"));
+    }
+    assert_eq!(client.ask("CONFIG SET script-max-memory 8mb"), ok());
+    succeeds(&mut client, "for i = 1, 150 do redis.call('set', i, v) end");
+}
+
+#[test]
+fn replicas_with_other_shard_counts_refuse_the_same_write() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.begin(3);
+    let mut client = cluster.connect(cluster.follower());
+    leave_address_space(cluster.process_id(0), 400 * MIB);
+    eventually("the report", || limit_in_force(&mut client) == 64 * MIB);
+    assert_eq!(client.ask("FLUSHALL"), ok());
+    let reply = client.call(&["EVAL", &with_a_megabyte(DATA_HOGS[0]), "0"]);
+    assert!(reply.unwrap().is_error("OOM"));
+    // The key that crosses 128 MiB is the last.
+    assert_eq!(client.ask("DBSIZE"), Value::Int(135));
+    cluster.kill(1);
+    cluster.start(1, &[]);
+    for node in 0..3 {
+        eventually("the same keys", || {
+            cluster.ask(node, "DBSIZE") == Some(Value::Int(135))
+        });
+    }
+}

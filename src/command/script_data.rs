@@ -1,0 +1,217 @@
+//! Bounds the memory that a script takes outside Lua's heap: the data that it adds, and the reply of each call.
+//!
+//! All replicas must refuse the same call, so sizes are logical. Allocated sizes differ with a replica's shard count
+//! and with whether it has loaded a checkpoint. The estimates decide the results of log entries from cluster
+//! version 3 on: changing them needs a new version.
+
+use crate::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
+use crate::resp::{Args, Error, Reply};
+use crate::value::ValueRef;
+
+use super::script_cost::Sizes;
+use super::spec::{Flags, Route, Spec};
+
+/// An estimate of the bytes that one script has added to the dataset, less those that it has removed.
+pub(super) struct Growth {
+    limit: Option<u64>,
+    bytes: i64,
+    /// What may still be charged by arguments alone, which needs no lookup.
+    unmeasured_left: u64,
+}
+
+/// How a call is charged once it has run.
+pub(super) enum Charge {
+    Nothing,
+    /// By the lengths of its keys, which had this size.
+    Keys(i64),
+    /// By the contents of the key at this position, which had this size.
+    Contents(usize, i64),
+}
+
+impl Growth {
+    pub fn new(limit: Option<u64>) -> Growth {
+        Growth {
+            limit,
+            bytes: 0,
+            unmeasured_left: SCRIPT_UNMEASURED_BYTES,
+        }
+    }
+
+    pub fn limit(&self) -> Option<u64> {
+        self.limit
+    }
+
+    /// # Errors
+    /// The command may add data, and the script has exceeded its limit.
+    #[inline]
+    pub fn before(
+        &mut self,
+        sizes: &Sizes<'_, '_>,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Result<Charge, Error> {
+        let Some(limit) = self.limit.filter(|_| spec.flags.has(Flags::WRITE)) else {
+            return Ok(Charge::Nothing);
+        };
+        if self.bytes > limit as i64 && spec.flags.has(Flags::DENYOOM) {
+            return Err(Error::new(format!(
+                "OOM the script has added more than {limit} bytes of data. Write less at a time, or set \
+                 script-max-memory. Its earlier writes stay"
+            )));
+        }
+        Ok(match spec.name {
+            // The key would only seem to vanish.
+            "move" => Charge::Nothing,
+            // The copy may be in another database.
+            "copy" => Charge::Contents(1, 0),
+            "bitfield" | "bitop" | "pfmerge" | "setbit" | "setrange" => {
+                Charge::Keys(lengths(sizes, spec, args))
+            }
+            _ => match destination(spec, args) {
+                Some(at) => Charge::Contents(at, contents(sizes, args.get(at))),
+                None if self.charge_arguments(args) => Charge::Nothing,
+                None => Charge::Keys(lengths(sizes, spec, args)),
+            },
+        })
+    }
+
+    /// Returns false once the script has written enough to be measured.
+    fn charge_arguments(&mut self, args: Args<'_>) -> bool {
+        let bytes = args.extent() as u64 + args.len() as u64 * SCRIPT_ELEMENT_BYTES;
+        let fits = bytes <= self.unmeasured_left;
+        self.unmeasured_left = self.unmeasured_left.saturating_sub(bytes);
+        self.bytes += if fits { bytes as i64 } else { 0 };
+        fits
+    }
+
+    #[inline]
+    pub fn after(
+        &mut self,
+        charge: Charge,
+        sizes: &Sizes<'_, '_>,
+        (spec, args): (&Spec, Args<'_>),
+        reply: &Reply<'_>,
+    ) {
+        self.bytes += match charge {
+            Charge::Nothing => 0,
+            _ if matches!(reply, Reply::Error(_)) => 0,
+            Charge::Contents(..) if spec.name == "copy" && *reply == Reply::Int(0) => 0,
+            Charge::Contents(at, before) => contents(sizes, args.get(at)) - before,
+            Charge::Keys(before) => {
+                let change = lengths(sizes, spec, args) - before;
+                change + element_change(sizes, (spec, args), reply, change)
+            }
+        };
+    }
+}
+
+/// The position of the key that a command fills with more than its arguments hold.
+fn destination(spec: &Spec, args: Args<'_>) -> Option<usize> {
+    match spec.name {
+        "georadius" | "georadiusbymember" | "sort" => {
+            let mut last = 1;
+            spec.each_key(args, |at| last = at);
+            (last > 1).then_some(last)
+        }
+        name => name.ends_with("store").then_some(1),
+    }
+}
+
+/// The size of a command's keys without the bytes in their elements. O(keys).
+fn lengths(sizes: &Sizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
+    let mut bytes = 0;
+    spec.each_key(args, |at| {
+        let key = args.get(at);
+        bytes += sizes.measure(key, |value| length(key, value));
+    });
+    bytes as i64
+}
+
+fn length(key: &[u8], value: ValueRef<'_>) -> usize {
+    let value = match value {
+        ValueRef::String(string) => string.len(),
+        collection => collection.elements() * SCRIPT_ELEMENT_BYTES as usize,
+    };
+    SCRIPT_KEY_BYTES as usize + key.len() + value
+}
+
+/// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not
+/// keep that sum, so it is taken from the arguments and the reply.
+fn element_change(
+    sizes: &Sizes<'_, '_>,
+    (spec, args): (&Spec, Args<'_>),
+    reply: &Reply<'_>,
+    length_change: i64,
+) -> i64 {
+    let (mut key_bytes, mut has_string, mut has_collection) = (0, false, false);
+    spec.each_key(args, |at| {
+        key_bytes += args.get(at).len();
+        sizes.measure(args.get(at), |value| {
+            has_string |= matches!(value, ValueRef::String(_));
+            has_collection |= !matches!(value, ValueRef::String(_));
+            0
+        });
+    });
+    let values = args.skip(1).bytes().saturating_sub(key_bytes) as i64;
+    match spec.flags.has(Flags::DENYOOM) {
+        true if has_collection => values,
+        false if length_change < 0 && !has_string && spec.name != "getdel" => {
+            -values - payload_bytes(reply, 0) as i64
+        }
+        _ => 0,
+    }
+}
+
+/// The whole size of a key. O(its size).
+fn contents(sizes: &Sizes<'_, '_>, key: &[u8]) -> i64 {
+    let mut digits = itoa::Buffer::new();
+    let measure = |value: ValueRef<'_>| {
+        let elements = match value {
+            ValueRef::String(_) => 0,
+            ValueRef::List(list) => list.iter().map(<[u8]>::len).sum(),
+            ValueRef::Set(set) => set.iter().map(|one| one.bytes(&mut digits).len()).sum(),
+            ValueRef::Hash(hash) => hash.iter().map(|(f, v)| f.len() + v.len()).sum(),
+            ValueRef::SortedSet(set) => set.iter().map(|(member, _)| member.len()).sum(),
+            ValueRef::Stream(_) | ValueRef::Custom(_) => {
+                let mut image = Vec::new();
+                value.write_image(&mut image);
+                image.len()
+            }
+        };
+        length(key, value) + elements
+    };
+    sizes.measure(key, measure) as i64
+}
+
+/// The bytes of a reply's strings, and `overhead` for each element.
+fn payload_bytes(reply: &Reply<'_>, overhead: u64) -> u64 {
+    let bytes = match reply {
+        Reply::Bulk(bytes) | Reply::Raw(bytes) => bytes.len() as u64,
+        Reply::Shared(bytes) => bytes.len() as u64,
+        Reply::BulkInt(number) => itoa::Buffer::new().format(*number).len() as u64,
+        Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => {
+            items.iter().map(|item| payload_bytes(item, overhead)).sum()
+        }
+        _ => 0,
+    };
+    bytes + overhead
+}
+
+/// Refuses a reply before it is copied out of the keyspace: it can name one large value many times.
+///
+/// A write's reply passes, since the write has happened, and holds no more than it has removed.
+pub(super) fn limit_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u64) -> Reply<'k> {
+    let is_exempt = || match spec.route {
+        Route::Read => false,
+        Route::Write => spec.name != "sort",
+        // A shard's share of the reply depends on the number of shards.
+        _ => true,
+    };
+    if payload_bytes(&reply, SCRIPT_ELEMENT_BYTES) <= limit || is_exempt() {
+        return reply;
+    }
+    Reply::Error(Error::new(format!(
+        "OOM the reply to the script's call is larger than {limit} bytes. Read less at a time, or set \
+         script-max-memory"
+    )))
+}
