@@ -80,7 +80,7 @@ fn it_binds_writes_for_another_group() {
     let mut connection = cluster.connect(0);
     eventually("the split", || connection.ask(&split) == ok());
     // The slot of `a` is in the new group.
-    eventually("the new group", || connection.ask("SET a v") == ok());
+    eventually("the new group", || connection.ask("DEL a") == integer(0));
     set_minimum(&mut connection, "all");
     eventually("its members have the minimum", || {
         (1..4).all(|node| cluster.info(node, "server", "durability") == "all")

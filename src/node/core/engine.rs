@@ -353,10 +353,18 @@ impl Engine {
         }
     }
 
+    /// Whether the cluster may have a `min-durability` that this restarted member has yet to apply again.
+    #[inline]
+    fn may_have_min_durability(&mut self) -> bool {
+        let has_backlog = || self.shard.as_ref().is_some_and(|shard| shard.backlog() > 0);
+        self.user_source.is_catching_up(has_backlog) && self.stand.has_peers()
+    }
+
     /// Hands the batch, and what runs at the present position, to the Raft core.
     pub(in crate::node) fn hand_over(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
             submission.plan(self.routing());
+            submission.sync |= self.may_have_min_durability();
             match &self.raft {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {

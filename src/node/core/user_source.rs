@@ -65,6 +65,8 @@ pub struct UserSource {
     source: Source,
     /// The first read index has been delivered: the catalog is current once the shard has no backlog.
     is_delivered: bool,
+    /// Saved users let clients in, and the catalog may still be older than it was before the restart.
+    is_catching_up: bool,
     /// `None` on a witness, and on a simulated disk.
     file: Option<Arc<UserFile>>,
     /// The digest of the users whose save holds back replies, and the deadline on the steady clock.
@@ -83,6 +85,7 @@ impl UserSource {
             None => Source::Unknown,
         };
         UserSource {
+            is_catching_up: matches!(source, Source::Saved(..)),
             source,
             is_delivered: false,
             file,
@@ -106,6 +109,13 @@ impl UserSource {
 
     pub fn first_read_index_delivered(&mut self) {
         self.is_delivered = true;
+    }
+
+    /// Whether clients are served by a catalog that may be older than it was before the restart.
+    #[inline]
+    pub fn is_catching_up(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
+        self.is_catching_up = self.is_catching_up && (!self.is_delivered || has_backlog());
+        self.is_catching_up
     }
 
     /// Switches to the catalog if it is current. Returns whether it did just now. A recovered cluster may have a

@@ -55,18 +55,20 @@ fn a_rebooted_leader_votes_once_its_weak_writes_are_old() {
 #[test]
 fn a_possible_loss_is_named_with_its_remedy_everywhere() {
     let mut cluster = Cluster::of_three(&["--durability", "low"]);
-    let (leader, away) = (cluster.leader(), cluster.follower());
-    let other = 3 - leader - away;
+    let (mut leader, away) = (cluster.leader(), cluster.follower());
     cluster.stop(away);
     // The marker stays set for two seconds, which a loaded machine may need for the kill.
-    while cluster.is_running(leader) {
-        assert_eq!(cluster.ask(cluster.leader(), "SET k v"), Some(ok()));
+    eventually("a reboot of the leader with its marker set", || {
+        leader = cluster.leader();
+        let is_written = cluster.ask(leader, "SET k v") == Some(ok());
         cluster.pause(leader);
-        match is_marked(&cluster, leader) {
+        match is_written && is_marked(&cluster, leader) {
             true => cluster.reboot(leader),
             false => cluster.resume(leader),
         }
-    }
+        !cluster.is_running(leader)
+    });
+    let other = 3 - leader - away;
     cluster.start(leader, &[]);
     std::thread::scope(|scope| {
         for node in [leader, other] {
@@ -103,4 +105,25 @@ fn a_possible_loss_is_named_with_its_remedy_everywhere() {
     cluster.stop(leader);
     cluster.start(leader, &["--cluster-vote-after-loss", "yes"]);
     await_value(&cluster, other);
+}
+
+/// The checkpoints are older than the setting, and the write is admitted before there is a leader.
+#[test]
+fn min_durability_binds_writes_that_wait_for_the_first_election() {
+    let mut cluster = Cluster::of_three(&["--durability", "low"]);
+    for node in 0..3 {
+        assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+    }
+    assert_eq!(cluster.ask(0, "CONFIG SET min-durability high"), Some(ok()));
+    eventually("no marker is set", || {
+        (0..3).all(|node| !is_marked(&cluster, node))
+    });
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.start(0, &[]);
+    let mut client = cluster.connect(0);
+    let write = std::thread::spawn(move || while client.ask("SET k v") != ok() {});
+    cluster.start(1, &[]);
+    eventually("the write", || write.is_finished());
+    assert!(!is_marked(&cluster, 0) && !is_marked(&cluster, 1));
+    write.join().unwrap();
 }
