@@ -266,7 +266,7 @@ impl Config {
 
     /// Descriptors that HTTP connections and TLS handshakes may take.
     pub fn descriptor_shares(&self, budget: DescriptorBudget) -> usize {
-        usize::from(self.http_port() != 0) * budget.http_connections()
+        usize::from(self.http_port() != 0) * budget.http_descriptors()
             + usize::from(self.tls_port() != 0) * budget.tls_handshakes()
     }
 

@@ -40,7 +40,12 @@ impl DescriptorBudget {
 
     /// HTTP connections at a time.
     pub fn http_connections(self) -> usize {
-        HTTP_CONNECTIONS_MAX.min(self.limit / 4)
+        HTTP_CONNECTIONS_MAX.min(self.limit / 8)
+    }
+
+    /// Descriptors of those connections. A subscriber also has a socket pair, whose other end counts as a client.
+    pub fn http_descriptors(self) -> usize {
+        2 * self.http_connections()
     }
 
     /// Clients' TLS handshakes at a time.
@@ -75,7 +80,7 @@ mod tests {
     fn all_shares_together_stay_below_the_reserve() {
         for limit in [256, 1024, 4096, 65_536, 1 << 30] {
             let budget = DescriptorBudget { limit };
-            let shares = budget.http_connections() + budget.tls_handshakes();
+            let shares = budget.http_descriptors() + budget.tls_handshakes();
             let clients = budget.clients(2, shares);
             assert!(clients > 0, "{limit}");
             assert!(budget.leaves((clients + DESCRIPTORS_OF_NODE) as i32, shares));

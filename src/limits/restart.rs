@@ -32,3 +32,6 @@ pub const USERS_SAVE_HOLD_MS: u64 = 1000;
 
 /// Pause before users that could not be saved are written again, in ms.
 pub const USERS_SAVE_RETRY_MS: u64 = 1000;
+
+/// Between two attempts to save the cluster version, while descriptors or disk space are short.
+pub const VERSION_SAVE_RETRY_MS: u64 = 1000;

@@ -9,13 +9,15 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
 use crate::clock;
 use crate::command::Asked;
 use crate::config::Config;
+use crate::disk;
 use crate::error::Fatal;
-use crate::limits::VERSIONS_ASKED_MS;
+use crate::limits::{VERSION_SAVE_RETRY_MS, VERSIONS_ASKED_MS};
 use crate::node::raft_status::{Authority, Proposer};
 use crate::rt;
 
@@ -34,6 +36,8 @@ pub struct CatalogKeeper {
     groups: u16,
     /// What the cluster speaks, as far as this core knows.
     version: Cell<u16>,
+    /// The same, while [`save_version`] runs.
+    unsaved: Rc<Cell<Option<u16>>>,
     /// When the other members were last asked what they speak.
     asked_ms: Cell<u64>,
     /// The lowest version that all members speak, as they have just said; the first version if one did
@@ -55,6 +59,7 @@ impl CatalogKeeper {
             users: RefCell::new(Some(users)),
             groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
+            unsaved: Rc::default(),
             asked_ms: Cell::new(0),
             told: Rc::default(),
             proposed_ms: Cell::new(None),
@@ -167,6 +172,24 @@ fn is_due(since_ms: u64) -> bool {
     clock::steady_ms().saturating_sub(since_ms) >= VERSIONS_ASKED_MS
 }
 
+/// Writes the newest version to the data directory, and waits for descriptors and disk space.
+async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
+    let mut has_failed = false;
+    while let Some(version) = unsaved.get() {
+        let path = directory.clone();
+        if let Err(error) = rt::file::blocking(move || directory::raise(&path, version)).await {
+            if !std::mem::replace(&mut has_failed, true) {
+                tracing::error!("cannot persist the cluster version: {error}");
+            }
+            if disk::is_shortage(&error) {
+                rt::sleep(Duration::from_millis(VERSION_SAVE_RETRY_MS)).await;
+                continue;
+            }
+        }
+        unsaved.set(unsaved.get().filter(|newest| *newest != version));
+    }
+}
+
 impl Raft {
     /// The catalog is this from now on.
     pub fn follow_catalog(&self, catalog: &Arc<Catalog>) {
@@ -190,14 +213,9 @@ impl Raft {
             cluster.rpc.transport.set_cluster_version(version);
         }
         // A simulated disk has no such file.
-        if !cfg!(feature = "sim") {
+        if !cfg!(feature = "sim") && feed_writer.unsaved.replace(Some(version)).is_none() {
             let directory = feed_writer.directory.clone();
-            rt::spawn(async move {
-                let raise = move || directory::raise(&directory, version);
-                if let Err(error) = rt::file::blocking(raise).await {
-                    tracing::error!("cannot persist the cluster version: {error}");
-                }
-            });
+            rt::spawn(save_version(directory, feed_writer.unsaved.clone()));
         }
     }
 

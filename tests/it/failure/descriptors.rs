@@ -192,6 +192,57 @@ fn crowds_on_all_listeners_leave_room_for_files_and_health_probes() {
     }
 }
 
+#[test]
+fn http_subscribers_and_clients_leave_room_for_health_probes() {
+    let listeners = Listeners::start("auto", Some(LIMIT));
+    eventually("the node is ready", || {
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", listeners.http)) else {
+            return false;
+        };
+        let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        first_line(stream).contains("200")
+    });
+    let subscribe = |_| {
+        let mut stream = connect(listeners.http);
+        let request = b"GET /v1/subscribe?channel=c HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        stream.write_all(request).unwrap();
+        assert_eq!(first_line(&stream), "HTTP/1.1 200 OK\r\n");
+        stream
+    };
+    // All connections but the probe's.
+    let _subscribers: Vec<_> = (1..LIMIT / 8).map(subscribe).collect();
+    let _crowds = [listeners.tls, listeners.node.port].map(crowd);
+    assert!(listeners.is_live());
+}
+
+#[test]
+fn the_cluster_version_is_saved_once_there_are_descriptors() {
+    let mut cluster = Cluster::together(3, 1, &[]);
+    let peers = cluster.peers(3);
+    let args = ["--cluster-peers", &peers];
+    cluster.start(0, &args);
+    cluster.start(1, &args);
+    cluster.start_with(2, &args, Some(("QUORATE_SPEAKS", "2")));
+    cluster.wait_for_all(3);
+    let old = cluster.field(2, "raft_node_id");
+    cluster.stop(2);
+    let leader = cluster.leader();
+    let (follower, mut admin) = (1 - leader, cluster.connect(leader));
+    let path = cluster.directory(follower).join("version");
+    let is_saved = |version: &str| std::fs::read_to_string(&path).unwrap().trim() == version;
+    eventually("version 2 is saved", || is_saved("2"));
+    // Opens the files of the next write.
+    assert_eq!(admin.ask("SET k v"), ok());
+    let soft = set_soft_limit(cluster.process_id(follower), 3);
+    let remove = format!("RAFT REMOVEPEER {old}");
+    eventually("the removal", || admin.ask(&remove) == ok());
+    eventually("the save fails", || {
+        cluster.said(follower).contains("cannot persist")
+    });
+    set_soft_limit(cluster.process_id(follower), soft);
+    eventually("version 3 is saved", || is_saved("3"));
+}
+
 /// As in a process whose other descriptors the node does not know of: `maxclients` is too high.
 #[test]
 fn no_listener_uses_the_reserve_of_a_lowered_limit() {
