@@ -85,7 +85,7 @@ impl Location {
     }
 
     /// The newest backup of each group. One that shares slots with a newer one is from before a split, and is left
-    /// out, so slots may be missing. Those dated after `now_s` are skipped, unless there are no others.
+    /// out, so slots may be missing. Those dated after `now_s` are skipped, unless their slots have no other.
     ///
     /// # Errors
     /// The location cannot be listed.
@@ -99,17 +99,14 @@ impl Location {
             all.extend(names.into_iter().map(|name| (name, slots)));
         }
         let latest = name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
-        let (mut newest, mut future): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|(name, _)| *name <= latest);
-        if newest.is_empty() {
-            newest.append(&mut future);
-        }
         // Within one second, the smaller range is the later one.
-        newest.sort_by_key(|(name, slots)| (Reverse(name.clone()), slots.count()));
-        let mut chosen: Vec<(String, SlotRange)> = Vec::new();
-        for (name, slots) in newest {
+        all.sort_by_key(|(name, slots)| (*name > latest, Reverse(name.clone()), slots.count()));
+        let (mut chosen, mut future): (Vec<(String, SlotRange)>, _) = (Vec::new(), Vec::new());
+        for (name, slots) in all {
             if !chosen.iter().any(|(_, newer)| newer.overlaps(slots)) {
                 chosen.push((name, slots));
+            } else if name > latest {
+                future.push((name, slots));
             }
         }
         chosen.sort_by_key(|(_, slots)| slots.start);
@@ -156,9 +153,9 @@ mod tests {
         assert_eq!(newest(), future);
         let whole = vec![add("0-16383", 10)];
         assert_eq!(newest(), whole);
-        let mut groups = vec![add("100-16383", 10)];
+        let mut groups = vec![future[0].clone(), add("100-16383", 10)];
         assert_eq!(newest(), groups);
-        groups.insert(0, add("0-99", 20));
+        groups[0] = add("0-99", 20);
         assert_eq!(newest(), groups);
         // The cluster was restored as one group.
         let whole = vec![add("0-16383", 30)];
