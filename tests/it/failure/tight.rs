@@ -103,10 +103,14 @@ fn a_restart_frees_a_disk_that_is_full_of_log() {
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
     overwrite(&mut connection, 1, 50 * KIB, 160);
-    disk.fill(0);
     for bytes in [50 * KIB, 1] {
         let line = format!("SET key:0 {}", "x".repeat(bytes));
-        while connection.ask(&line) == ok() {}
+        // A segment that could not be preallocated gives its space back.
+        let is_refused = |_| {
+            disk.fill(0);
+            connection.ask(&line) != ok()
+        };
+        assert!((0..100_000).any(is_refused), "the log never fills up");
     }
     node.kill();
     disk.fill(900);
