@@ -30,7 +30,7 @@ pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_PATIENCE_MS;
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
-/// How long such a call may stay unanswered once its group has another leader, or none. A leader that hands over
+/// How long such a call, or a proxied one, may stay unanswered once its leader is deposed. A leader that hands over
 /// answers within that time.
 pub const FORWARD_DEPOSED_MS: u64 = 1000;
 

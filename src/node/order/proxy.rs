@@ -30,7 +30,7 @@ use crate::clock;
 use crate::command::{by_id, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_AGAIN_MS};
+use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_AGAIN_MS, FORWARD_DEPOSED_MS};
 use crate::node::raft_status::Authority;
 use crate::resp::Protocol;
 use crate::shard::Caller;
@@ -63,6 +63,9 @@ pub enum ProxyEnd {
 /// A call under way, or about to be made.
 pub struct Proxying {
     call: u64,
+    leader: u64,
+    /// Since when another node is known to lead.
+    deposed_ms: Option<u64>,
     ready: Option<ProxyCall>,
     /// The batches with their numbers, and which of their commands went.
     batches: Vec<(u64, Vec<bool>)>,
@@ -282,6 +285,8 @@ impl State {
         let is_sent = ready.is_some();
         self.proxying = Some(Proxying {
             call,
+            leader,
+            deposed_ms: None,
             ready,
             batches,
         });
@@ -343,6 +348,23 @@ impl State {
                 let refused = Outgoing::Refuse(batch.local, Unavailable::Uncertain);
                 self.outgoing.push_back(refused);
             }
+        }
+    }
+
+    /// Gives up a call to a leader that has been replaced and does not answer. Every later batch waits for that
+    /// call, and if this node is the new leader, so do the clients of other groups.
+    pub fn abandon_deposed_proxy(&mut self, now_ms: u64) {
+        let Some(proxying) = &mut self.proxying else {
+            return;
+        };
+        let is_deposed = match self.standing.authority {
+            Authority::Follower { leader } => leader != proxying.leader,
+            _ => self.standing.leads(),
+        };
+        proxying.deposed_ms = is_deposed.then(|| proxying.deposed_ms.unwrap_or(now_ms));
+        if { proxying.deposed_ms }.is_some_and(|since_ms| now_ms > since_ms + FORWARD_DEPOSED_MS) {
+            let call = proxying.call;
+            self.proxy_ended(call, ProxyEnd::Unknown, now_ms);
         }
     }
 

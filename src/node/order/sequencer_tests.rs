@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 
 use crate::command::{by_name, mutation};
 use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, UNSYNCED_GRACE_MS};
+use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS};
 use crate::log::Position;
 use crate::node::order::submission::{Submission, nobodys};
 use crate::node::raft_status::{Authority, Proposer, RaftStatus};
@@ -19,6 +19,7 @@ use super::entry::{self, BatchName, HEAD_BYTES};
 use super::forward::{Foreign, ForeignAnswer, Forwarded};
 use super::proxied::ELSEWHERE;
 use super::proxy::{Answers, ProxyEnd, Proxying};
+use super::queue::Taker;
 use super::sequencer::{Outgoing, Sequencer, State};
 
 /// A group that takes everything, and what it took.
@@ -358,6 +359,33 @@ fn commands(client: u64) -> Submission {
     mutation::write_slices(&mut batch.local.reads, id("get"), 1, 0, &[key]);
     batch.local.callers = vec![caller(0, false), caller(1, false), caller(2, true)];
     batch
+}
+
+#[test]
+fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
+    let follower = |leader| Authority::Follower { leader };
+    for next in [follower(8), Authority::Leader { has_quorum: true }] {
+        let mut state = State::unpipelined(7);
+        let look = |state: &mut State, term, authority| state.look(RaftStatus { term, authority });
+        state.trouble = Some(Unavailable::NoRoom("full".to_string()));
+        look(&mut state, 1, follower(9));
+        state.submit(commands(1), 0);
+        state.prepare_forward(0);
+        state.trouble = None;
+        state.give_up(2000);
+        look(&mut state, 2, next);
+        state.submit(commands(2), 2000);
+        for now_ms in [2000, 2000 + FORWARD_DEPOSED_MS] {
+            state.give_up(now_ms);
+            assert!(state.outgoing.is_empty());
+        }
+        state.give_up(2001 + FORWARD_DEPOSED_MS);
+        assert!(matches!(
+            state.outgoing.make_contiguous(),
+            [Outgoing::Refuse(local, Unavailable::Uncertain)] if local.callers[0].client == 1
+        ));
+        assert_eq!(state.queue.run(Taker::Group, usize::MAX, 8).batches, 1);
+    }
 }
 
 /// A node without room has the leader serve its clients, in their order, and refuses what only it could.

@@ -53,6 +53,7 @@ impl State {
     pub fn give_up(&mut self, now_ms: u64) {
         // Looked at, at least this often: times to try again may have come.
         self.fresh |= !self.queue.is_empty() || !self.foreign.is_empty();
+        self.abandon_deposed_proxy(now_ms);
         if self.standing.authority == Authority::Alone && self.trouble.is_none() {
             return;
         }
