@@ -66,6 +66,18 @@ pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     lines.0
 }
 
+/// Whether [`info`] reads [`Snapshot::commands`] for these lower-case section names.
+pub fn shows_commands(sections: &[String]) -> bool {
+    let names = [
+        "all",
+        "commandstats",
+        "everything",
+        "latencystats",
+        "prometheus",
+    ];
+    sections.iter().any(|name| names.contains(&name.as_str()))
+}
+
 /// `name:value` lines.
 pub(super) struct Lines(String);
 

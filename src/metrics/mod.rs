@@ -31,7 +31,7 @@ pub use doctor::doctor;
 pub use events::{COMMAND, FAST_COMMAND, LOG_WRITE, LatencyEvent, LatencyEvents};
 pub use exposition::exposition;
 pub use histogram::Histogram;
-pub use info::info;
+pub use info::{info, shows_commands};
 pub use rate::Rate;
 pub use refusals::{Refusal, Refusals};
 pub use slowlog::{SlowEntry, SlowLog};

@@ -31,6 +31,8 @@ use super::slot_scan::SlotScan;
 pub enum Question {
     /// What is measured.
     Report,
+    /// The same without the statistics of each command, whose histograms take most of the time.
+    BriefReport,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
     Clients(Filter),
     /// Close the connections that the filter selects.

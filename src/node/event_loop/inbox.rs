@@ -318,7 +318,7 @@ impl Engine {
         self.shard.as_ref().is_some_and(Shard::is_lent)
             && matches!(
                 question,
-                Question::Report | Question::ResetCounts | Question::Reload
+                Question::Report | Question::BriefReport | Question::ResetCounts | Question::Reload
             )
     }
 

@@ -5,6 +5,7 @@ use crate::client::{Client, Flow, NOBODY, Request, answer};
 use crate::command::user_show::config_line;
 use crate::command::{CATALOG, command, configure, mutation};
 use crate::eventual;
+use crate::metrics;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question, each};
 use crate::node::raft_core::Save;
@@ -73,8 +74,12 @@ fn describe(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let sections = request.args.iter_from(1);
     let sections = sections.map(|name| String::from_utf8_lossy(name).to_lowercase());
-    let purpose = Purpose::Info(sections.collect());
-    engine.ask(client, request.id, Question::Report, purpose)
+    let sections: Vec<String> = sections.collect();
+    let question = match metrics::shows_commands(&sections) {
+        true => Question::Report,
+        false => Question::BriefReport,
+    };
+    engine.ask(client, request.id, question, Purpose::Info(sections))
 }
 
 /// `CONFIG REWRITE`

@@ -41,6 +41,7 @@ impl Engine {
     ) {
         let answer = match question {
             Question::Report => Answer::Report(Box::new(self.report(clients))),
+            Question::BriefReport => Answer::Report(Box::new(self.brief_report(clients))),
             Question::Clients(filter) => {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
@@ -209,6 +210,13 @@ impl Engine {
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
             self.out.partition.usage.set_size(self.core, keys, bytes);
         }
+    }
+
+    fn brief_report(&mut self, clients: &mut impl Clients) -> Report {
+        let commands = std::mem::take(&mut self.metrics.commands);
+        let report = self.report(clients);
+        self.metrics.commands = commands;
+        report
     }
 
     fn report(&mut self, clients: &mut impl Clients) -> Report {
