@@ -91,12 +91,11 @@ type Next = dyn Fn(&mut Seed, &Side) -> Step;
 
 /// Plays `count` cases with one shard, and with four.
 fn compare(count: u64, end: End, next: &Next) {
-    compare_with(&[], count, end, next);
+    compare_with(&Redis::start(), &[], count, end, next);
 }
 
-/// The same, of servers with these settings.
-fn compare_with(args: &[&str], count: u64, end: End, next: &Next) {
-    let redis = Redis::start();
+/// The same against this Redis, of servers with these settings.
+fn compare_with(redis: &Redis, args: &[&str], count: u64, end: End, next: &Next) {
     let first = number("ALIKE_SEED").unwrap_or(0);
     let count = number("ALIKE_CASES").unwrap_or(count);
     let play_all = |port: u16| {
@@ -113,8 +112,14 @@ fn compare_with(args: &[&str], count: u64, end: End, next: &Next) {
     }
 }
 
+/// Against Redis 7.2: if several keys of a blocked client get data at once, 7.0 serves it from the one that was
+/// written first, and later releases from the one that it named first.
 fn compare_waiting(count: u64) {
-    compare(count, End::Blocked, &|seed, side| {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-7.2", directory.path(), &[]) else {
+        return;
+    };
+    compare_with(&redis, &[], count, End::Blocked, &|seed, side| {
         Step::draw(seed, side, &[WRITING, BLOCKING])
     });
 }
@@ -137,9 +142,13 @@ fn compare_scripts(count: u64) {
 
 fn compare_eventual(count: u64) {
     let args = ["--eventual-databases", "0"];
-    compare_with(&args, count, End::Blocked, &|seed, side| {
-        Step::draw(seed, side, &[EVENTUAL])
-    });
+    compare_with(
+        &Redis::start(),
+        &args,
+        count,
+        End::Blocked,
+        &|seed, side| Step::draw(seed, side, &[EVENTUAL]),
+    );
 }
 
 #[test]
@@ -169,10 +178,30 @@ fn scripts_are_alike() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn all_is_alike_at_length() {
-    compare_waiting(CASES_LONG);
-    compare_groups(CASES_LONG);
-    compare_messages(CASES_LONG);
-    compare_scripts(CASES_LONG);
+fn eventual_databases_are_alike_at_length() {
     compare_eventual(CASES_LONG);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn who_waits_is_served_alike_at_length() {
+    compare_waiting(CASES_LONG);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn groups_of_streams_are_alike_at_length() {
+    compare_groups(CASES_LONG);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn messages_are_alike_at_length() {
+    compare_messages(CASES_LONG);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn scripts_are_alike_at_length() {
+    compare_scripts(CASES_LONG);
 }
