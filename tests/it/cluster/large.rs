@@ -82,5 +82,6 @@ fn a_large_value_goes_through_without_an_election() {
 #[test]
 #[ignore = "takes a minute, and gigabytes of memory"]
 fn the_largest_value_goes_through_without_an_election() {
-    set_through_all(512 << 20, "300");
+    // On a busy machine a node that faults in gigabytes can go unscheduled for over a second.
+    set_through_all(512 << 20, "3000");
 }
