@@ -195,8 +195,8 @@ impl Step {
         let waiting = side.waiting();
         let client = seed.below(super::CLIENTS);
         if waiting.contains(&client) {
-            let owed = side.owed(client);
-            return Step::of_waiting(seed, client, &waiting, owed, &vocabularies[..1]);
+            let has_queued = waiting.iter().any(|one| side.owed(*one) > 1);
+            return Step::of_waiting(seed, client, &waiting, has_queued, &vocabularies[..1]);
         }
         // Somebody must be left to serve the others.
         let is_last = waiting.len() + 1 == super::CLIENTS;
@@ -216,18 +216,19 @@ impl Step {
         Step::Send { client, lines }
     }
 
-    /// What becomes of a client that waits, and is owed so many replies.
+    /// What becomes of a blocked client. Only one command is queued behind a blocked one at a time: those of two
+    /// clients that are released together may run in either order.
     fn of_waiting(
         seed: &mut Seed,
         client: usize,
         waiting: &[usize],
-        owed: usize,
+        has_queued: bool,
         writing: &[&[&str]],
     ) -> Step {
         let mut others = (0..super::CLIENTS).filter(|other| !waiting.contains(other));
         match seed.below(4) {
             0 => Step::Leave { client },
-            drawn if drawn == 1 || owed > 1 => {
+            drawn if drawn == 1 || has_queued => {
                 let mut line = ["CLIENT", "UNBLOCK"].map(String::from).to_vec();
                 line.push(format!("@{client}"));
                 line.extend(seed.one_in(2).then(|| "ERROR".into()));

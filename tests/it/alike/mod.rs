@@ -112,22 +112,24 @@ fn compare_with(redis: &Redis, args: &[&str], count: u64, end: End, next: &Next)
     }
 }
 
-/// Against Redis 7.2: if several keys of a blocked client get data at once, 7.0 serves it from the one that was
-/// written first, and later releases from the one that it named first.
-fn compare_waiting(count: u64) {
+/// Against Redis 7.2, whose blocked commands run again when they are woken, as ours do. In 7.0 a client is served
+/// from the key that was written first, and a stream entry that is added and deleted wakes it with an empty reply.
+fn compare_blocking(count: u64, vocabularies: &'static [&[&str]]) {
     let directory = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start_pinned("redis-7.2", directory.path(), &[]) else {
         return;
     };
-    compare_with(&redis, &[], count, End::Blocked, &|seed, side| {
-        Step::draw(seed, side, &[WRITING, BLOCKING])
+    compare_with(&redis, &[], count, End::Blocked, &move |seed, side| {
+        Step::draw(seed, side, vocabularies)
     });
 }
 
+fn compare_waiting(count: u64) {
+    compare_blocking(count, &[WRITING, BLOCKING]);
+}
+
 fn compare_groups(count: u64) {
-    compare(count, End::Blocked, &|seed, side| {
-        Step::draw(seed, side, &[GROUPS, GROUPS_BLOCKING])
-    });
+    compare_blocking(count, &[GROUPS, GROUPS_BLOCKING]);
 }
 
 fn compare_messages(count: u64) {
