@@ -298,10 +298,10 @@ impl Config {
 
     /// Whether this node's own configuration lists `db` in `eventual-databases`. The catalog overrides it.
     pub fn lists_eventual(&self, db: u8) -> bool {
-        match self.value(Name::EventualDatabases) {
-            Value::List(numbers) => numbers.iter().any(|number| number.parse() == Ok(db)),
-            other => unreachable!("eventual-databases is {other:?}"),
-        }
+        let lines = self.lines_for_all().iter();
+        let lines = lines.filter(|(name, _)| name == "eventual-databases");
+        let mut numbers = lines.flat_map(|(_, text)| text.split_whitespace());
+        numbers.any(|number| number.parse() == Ok(db))
     }
 
     /// How often a node tells the others what has changed in eventual databases, in ms.

@@ -44,7 +44,8 @@ impl Barrier {
             is_witness: config.is_witness(),
             pause: None,
             oom: OomGuard::default(),
-            awaits_rise: false,
+            // Requests can arrive before the first catalog.
+            awaits_rise: true,
             follows: None,
             http_told_ms: 0,
         };
