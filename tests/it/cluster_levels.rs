@@ -113,17 +113,20 @@ fn the_leader_alone_removes_what_is_due() {
     let mut connections = connections(&three);
     let size = connections[leader].ask("DBSIZE");
     let forwarded = |node| three.field(node, "raft_batches_forwarded");
-    let before = followers.map(forwarded);
-    for n in 0..50 {
-        let line = format!("SET brief:{n} x PX 20");
-        assert_eq!(connections[leader].ask(&line), ok());
-    }
-    for connection in &mut connections {
-        eventually("keys past due are gone from every node", || {
-            connection.ask("DBSIZE") == size
-        });
-    }
-    assert_eq!(followers.map(forwarded), before);
+    // After the bootstrap a follower may forward one batch of its own: its limit for scripts.
+    eventually("keys expire while no follower forwards anything", || {
+        let before = followers.map(forwarded);
+        for n in 0..50 {
+            let line = format!("SET brief:{n} x PX 20");
+            assert_eq!(connections[leader].ask(&line), ok());
+        }
+        for connection in &mut connections {
+            eventually("keys past due are gone from every node", || {
+                connection.ask("DBSIZE") == size
+            });
+        }
+        followers.map(forwarded) == before
+    });
 }
 
 /// A leader that nobody hears any more reads on for as long as nobody else can lead, and no longer.
