@@ -19,9 +19,6 @@ use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 use crate::disk;
 use crate::error::{Fatal, system_error};
 
-/// Attempts to open a locked database. fjall waits 200 ms in each.
-const LOCK_ATTEMPTS: usize = 25;
-
 /// Opens the database in `path`, made when it is not there. Blocks.
 ///
 /// A kill while it is made leaves no database: it is made under another name beside `path`, which
@@ -34,12 +31,9 @@ pub fn open(
     configure: impl Fn(DatabaseBuilder<Database>) -> DatabaseBuilder<Database>,
 ) -> Result<Database, Fatal> {
     let open = |path: &Path| {
-        // A node that has just stopped in this process may still be closing the database on another thread.
-        let attempt = |_| configure(Database::builder(path)).open();
-        let mut attempts = (0..LOCK_ATTEMPTS).map(attempt);
-        let opened = attempts.find(|opened| !matches!(opened, Err(fjall::Error::Locked)));
-        let opened = opened.unwrap_or(Err(fjall::Error::Locked));
-        opened.map_err(|error| fatal(path, error))
+        configure(Database::builder(path))
+            .open()
+            .map_err(|error| fatal(path, error))
     };
     guarded(path, || {
         if is_missing(path).map_err(|error| Fatal::io("reading", path, error))? {
