@@ -72,9 +72,10 @@ pub fn decode_members(record: &Record) -> Option<Members> {
     })
 }
 
-/// Runs `round`, which finds a read index of `group`, and reports its result.
-pub async fn read_round(group: u16, round: impl Future<Output = Option<u64>>) -> Option<u64> {
-    let committed = COMMITTED.with_borrow(|all| all.get(&group).copied());
+/// Runs `round`, which asks the leader of `term` for a read index, and reports its result. Around a split that
+/// leader may belong to another group than the node's log or saved vote.
+pub async fn read_round(term: u64, round: impl Future<Output = Option<u64>>) -> Option<u64> {
+    let committed = COMMITTED.with_borrow(|all| all.get(&group_of(term)).copied());
     let index = round.await?;
     if let Some(committed) = committed {
         report(Promise::ReadIndex { committed, index });

@@ -191,14 +191,11 @@ pub fn watch(cluster: &Rc<Cluster>) {
 
 fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), String> {
     let entries = &cluster.entries;
-    let followed = || machine.durable_vote().map_or(0, |vote| group_of(vote.0));
     match promise {
         Promise::Vote(vote) if machine.durable_vote() < Some(vote) => {
             Err(format!("answered for vote {vote:?} before saving it"))
         }
         Promise::Vote(_) | Promise::Serves { .. } => Ok(()),
-        // A node that replays its parent's log, or has forked meanwhile, has asked another group's leader.
-        Promise::ReadIndex { committed, .. } if followed() != group_of(committed.term) => Ok(()),
         Promise::ReadIndex { committed, index } => {
             match entries
                 .owed(committed)

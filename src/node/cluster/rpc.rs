@@ -120,7 +120,7 @@ impl Rpc {
             rt::spawn(async move {
                 let index = rpc.read_index();
                 #[cfg(feature = "sim")]
-                let index = crate::raft::probe::read_round(rpc.group.id(), index);
+                let index = crate::raft::probe::read_round(rpc.group.standing().term, index);
                 rpc.sequencer.round_ended(round, index.await);
             });
         }
@@ -267,7 +267,9 @@ impl Rpc {
 
     async fn answer_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
         let said = allegiance(&request[1..]).map(|said| (from, said));
-        let Ok(index) = self.own_read_index(said).await else {
+        let index = self.own_read_index(said).await.ok();
+        // A node that has left in a split, and may not know yet, would take the index for one of its new group's log.
+        let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
             return Bytes::from_static(&[NOT_LEADER]);
         };
         let mut answer = BytesMut::with_capacity(17);
