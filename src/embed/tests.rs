@@ -45,15 +45,6 @@ impl Cluster {
             .secret("s3")
     }
 
-    /// Replaces a stopped node's directory by a copy, as a restart in another process would find it. A node that
-    /// stops within moments of its start can leak the lock of its checkpoint store in this one.
-    fn release_locks(&self, number: usize) {
-        let script = "cp -a \"$0\" copy && rm -r \"$0\" && mv copy \"$0\"";
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", script, &number.to_string()]);
-        assert!(shell.current_dir(&self.folder).status().unwrap().success());
-    }
-
     fn start(&self) -> Vec<Node> {
         let count = self.addresses.len();
         (0..count)
@@ -496,7 +487,6 @@ fn ready_waits_for_eventual_databases() {
     first.ready().wait().unwrap();
     first.execute(["SET", "k", "v"]).wait().unwrap();
     second.stop().wait().unwrap();
-    cluster.release_locks(1);
     let second = start(1);
     second.ready().wait().unwrap();
     assert_eq!(
@@ -519,7 +509,6 @@ fn calls_made_before_a_restarted_node_has_a_leader_do_not_bypass_an_eventual_dat
     let nodes = [start(0), start(1)];
     nodes.iter().for_each(|node| node.ready().wait().unwrap());
     nodes.iter().for_each(|node| node.stop().wait().unwrap());
-    (0..2).for_each(|number| cluster.release_locks(number));
 
     let first = start(0);
     let mut context = Context::from_waker(Waker::noop());

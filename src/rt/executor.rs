@@ -92,17 +92,25 @@ pub fn counted<F: Future>(future: F) -> Counted<F> {
     Counted { future }
 }
 
-/// Starts a task on this executor, in the queue of the caller, that nobody waits for. It ends when
-/// it returns or when the executor does. It may run before this returns, up to where it first waits: the caller
-/// holds no borrow that it needs.
+/// Starts a task on this executor, in the queue of the caller, that nobody waits for. It ends when it returns, or
+/// at [`cancel_spawned`](super::cancel_spawned). It may run before this returns, up to where it first waits: the
+/// caller holds no borrow that it needs.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
+    #[cfg(not(feature = "sim"))]
+    let future = super::detached::cancellable(Box::pin(future));
+    spawn_uncancellable(future);
+}
+
+/// As [`spawn`], for a task that must not be dropped while it waits, such as one that has lent a descriptor to
+/// [`file`](super::file).
+pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
     #[cfg(feature = "sim")]
     return super::sim::spawn(future);
     #[cfg(not(feature = "sim"))]
     drop(spawn_joinable(future));
 }
 
-/// As [`spawn`], with a handle for the task's value.
+/// As [`spawn_uncancellable`], with a handle for the task's value.
 pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     // Boxed, so that neither executor's task code is compiled again for each kind of future.
     let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);

@@ -26,6 +26,7 @@ pub mod blocking;
 pub mod cgroup;
 pub mod cpus;
 mod cross;
+mod detached;
 #[cfg(test)]
 pub mod dice;
 mod discard;
@@ -58,8 +59,9 @@ pub mod timer;
 pub use allocator::{Counted, Upkeep};
 pub use backend::{Backend, Runtime};
 pub use cross::{Crossing, cross_thread};
+pub use detached::cancel_spawned;
 pub use discard::{discard, is_discarding, stand_back};
-pub use executor::{counted, sleep, spawn, yield_now};
+pub use executor::{counted, sleep, spawn, spawn_uncancellable, yield_now};
 pub use moment::Moment;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};

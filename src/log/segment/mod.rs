@@ -170,7 +170,7 @@ impl SegmentLog {
             preallocator: Preallocator::start(workshop).map_err(writing)?,
             _lock: lock,
         });
-        rt::spawn(writer::run(signal, Rc::downgrade(&shared)));
+        rt::spawn_uncancellable(writer::run(signal, Rc::downgrade(&shared)));
         let log = SegmentLog {
             shared,
             segment_bytes: options.segment_bytes,

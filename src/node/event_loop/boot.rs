@@ -347,13 +347,13 @@ impl CoreStart {
         rt::blocking::end();
         let fault = running.engine.fault();
         let fault = fault.map(|what| Fatal::Setup(what.to_string()));
+        let mut stopped = Ok(());
         if let Some((group, log, cluster)) = feed_writer {
             let stop = stop_raft(&group, &*log, cluster.as_deref());
-            let stopped = running.ring.drive(stop).await;
+            stopped = running.ring.drive(stop).await;
             if let Some(raft) = &running.engine.raft {
                 raft.state_machine.backlog.close();
             }
-            stopped?;
         }
         let state_machine = running.engine.raft.as_ref();
         let state_machine = state_machine.map(|raft| Rc::downgrade(&raft.state_machine));
@@ -362,6 +362,7 @@ impl CoreStart {
         if let Some(state_machine) = state_machine {
             ring.drive(let_go(state_machine)).await;
         }
+        stopped?;
         ran.map_err(|error| Fatal::Setup(format!("{} failed: {error}", backend.api())))?;
         fault.map_or(Ok(()), Err)
     }

@@ -427,10 +427,11 @@ pub async fn stop_raft(
 /// How long tasks that hold the store of checkpoints may take to end once the group has stopped.
 const LET_GO_WITHIN: Duration = Duration::from_secs(2);
 
-/// Waits until no task holds the store of checkpoints: its directory is free then for the next node
-/// of this process. An executor that ends does not drop the tasks that sleep on it.
+/// Cancels the node's tasks, and waits until openraft's no longer hold the store of checkpoints. The directory is
+/// then free for the next node of this process.
 pub async fn let_go(state_machine: Weak<StateMachine>) {
     let begun = Instant::now();
+    rt::cancel_spawned();
     while state_machine.strong_count() > 0 {
         if begun.elapsed() > LET_GO_WITHIN {
             tracing::warn!("the checkpoint store is still in use after shutdown");

@@ -1,0 +1,76 @@
+//! Cancels the tasks that nobody joins.
+//!
+//! An executor that ends leaks the tasks that are waiting, with all that they own. A task that waits for a stopped
+//! main task would keep the node's directory locked for the life of the process.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::task::Poll;
+
+type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// `None` once cancelled.
+type Slot = RefCell<Option<Task>>;
+
+thread_local! {
+    /// Finished tasks are removed when the list is full.
+    static TASKS: RefCell<Vec<Weak<Slot>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `task` until it returns or [`cancel_spawned`] drops it.
+#[cfg_attr(feature = "sim", allow(dead_code))]
+pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
+    let slot = Rc::new(RefCell::new(Some(task)));
+    TASKS.with_borrow_mut(|tasks| {
+        if tasks.len() == tasks.capacity() {
+            tasks.retain(|task| task.strong_count() > 0);
+            // Keeps the cost of these scans constant per task.
+            tasks.reserve(tasks.len());
+        }
+        tasks.push(Rc::downgrade(&slot));
+    });
+    poll_fn(move |context| match &mut *slot.borrow_mut() {
+        Some(task) => task.as_mut().poll(context),
+        None => Poll::Ready(()),
+    })
+}
+
+/// Drops every task that [`spawn`](super::spawn) has started on this thread.
+///
+/// # Panics
+/// If one of them calls it.
+pub fn cancel_spawned() {
+    // A destructor may spawn.
+    while let Some(task) = TASKS.with_borrow_mut(Vec::pop) {
+        drop(task.upgrade().and_then(|slot| slot.take()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::oneshot;
+
+    use super::*;
+    use crate::rt::executor::Executor;
+    use crate::rt::{self, Backend};
+
+    #[test]
+    fn a_task_that_nothing_can_wake_is_dropped() {
+        for backend in [Backend::Uring, Backend::Epoll] {
+            Executor::new(backend).unwrap().run(async {
+                let (sender, receiver) = oneshot::channel::<()>();
+                let mailbox = Rc::new(sender);
+                let held = Rc::downgrade(&mailbox);
+                rt::spawn(async move { drop((receiver.await, mailbox)) });
+                (0..1000).for_each(|_| rt::spawn(async {}));
+                assert!(TASKS.with_borrow(Vec::len) < 10);
+                assert_eq!(held.strong_count(), 1);
+                cancel_spawned();
+                assert_eq!(held.strong_count(), 0);
+                rt::yield_now().await;
+            });
+        }
+    }
+}
