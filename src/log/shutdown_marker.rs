@@ -2,7 +2,7 @@
 //! closed cleanly, and whether it held records acknowledged before fsync.
 //!
 //! A text file, replaced by rename and synced. Only the `relaxed` digit is overwritten in place, which needs
-//! neither a descriptor nor disk space.
+//! neither a descriptor nor disk space. The core's helper thread does that, in order, since a disk may stall.
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
@@ -17,6 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::error::Fatal;
 use crate::limits::{MARKER_QUIET_S_MAX, MARKER_QUIET_S_MIN};
@@ -51,11 +52,11 @@ pub(crate) struct ShutdownMarker {
     directory: PathBuf,
     content: Content,
     /// The file and the offset of the `relaxed` digit, once it has been written.
-    digit: Option<(File, u64)>,
+    digit: Option<(Arc<File>, u64)>,
     quiet: QuietPeriod,
 }
 
-/// Decides when `relaxed` is cleared. Setting it again costs an fsync on the Raft core, so the period doubles
+/// Decides when `relaxed` is cleared. Setting it again delays a write by an fsync, so the period doubles
 /// while unsynced writes keep returning.
 struct QuietPeriod {
     /// Seconds since the last unsynced record.
@@ -144,32 +145,41 @@ impl ShutdownMarker {
         self.store()
     }
 
-    /// To be called before every record that is acknowledged without fsync. Blocks for one fsync if
-    /// `relaxed` is not set yet.
+    /// Whether a record may be acknowledged without fsync. If so, the quiet period restarts.
     #[inline]
-    pub(crate) fn relax(&mut self) -> io::Result<()> {
-        self.quiet.restart();
+    pub(crate) fn admits_unsynced(&mut self) -> bool {
         if self.content.relaxed {
-            return Ok(());
+            self.quiet.restart();
         }
-        self.write_digit(true)?.sync_data()
+        self.content.relaxed
+    }
+
+    /// Sets `relaxed` unless it is set. The log writes nothing until that has resolved.
+    pub(crate) fn relax(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+        self.quiet.restart();
+        let write = (!self.content.relaxed).then(|| self.digit_writer(true))?;
+        Some(rt::file::blocking(move || write()?.sync_data()))
     }
 
     /// See [`Log::report_synced`](super::Log::report_synced). Best effort: a marker that stays set is safe.
     pub(crate) fn report_synced(&mut self) {
-        if self.quiet.tick() && self.content.relaxed && self.write_digit(false).is_ok() {
+        if self.quiet.tick() && self.content.relaxed {
+            let (write, path) = (self.digit_writer(false), self.directory.join(FILE));
             // A descriptor of its own, so that this sync cannot consume the error of a later `relax`.
-            let path = self.directory.join(FILE);
-            let sync = move || File::open(path)?.sync_data();
-            rt::spawn(async move { drop(rt::file::blocking(sync).await) });
+            rt::file::in_background(move || {
+                drop(write().and_then(|_| File::open(path)?.sync_data()))
+            });
         }
     }
 
-    fn write_digit(&mut self, relaxed: bool) -> io::Result<&File> {
-        let (file, offset) = self.digit.as_ref().expect("the marker is open");
+    /// Changes `relaxed` in memory, and returns the blocking write.
+    fn digit_writer(&mut self, relaxed: bool) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
+        let (file, offset) = self.digit.clone().expect("the marker is open");
         self.content.relaxed = relaxed;
-        file.write_all_at(&[b'0' + u8::from(relaxed)], *offset)?;
-        Ok(file)
+        move || {
+            file.write_all_at(&[b'0' + u8::from(relaxed)], offset)?;
+            Ok(file)
+        }
     }
 
     /// Writes "closed cleanly at `end`", which is above zero.
@@ -199,7 +209,7 @@ impl ShutdownMarker {
         file.set_len(text.len() as u64)?;
         file.sync_all()?;
         fs::rename(&partial, self.directory.join(FILE))?;
-        self.digit = Some((file, head.len() as u64));
+        self.digit = Some((Arc::new(file), head.len() as u64));
         directory::sync(&self.directory)?;
         // Holds a block for the next change, which may come when the disk is full. Best effort.
         let _ = fs::write(partial, "\n");
@@ -270,6 +280,33 @@ mod tests {
         assert_eq!(periods[6], MARKER_QUIET_S_MIN);
         assert_eq!(seconds_after_write(10), 4);
         assert_eq!(seconds_after_write(60), MARKER_QUIET_S_MIN);
+    }
+
+    #[test]
+    fn the_helper_thread_writes_the_digit_in_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = || ShutdownMarker::read(directory.path(), Some("boot")).unwrap();
+        let (mut marker, _) = read();
+        marker.open(false).unwrap();
+        rt::file::run_test(async {
+            assert!(!marker.admits_unsynced());
+            marker.relax().unwrap().await.unwrap();
+            assert!(marker.admits_unsynced() && marker.relax().is_none());
+
+            let (resume, resumed) = crossbeam::channel::bounded::<()>(1);
+            rt::file::in_background(move || resumed.recv().unwrap());
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
+            assert!(!marker.admits_unsynced());
+            assert!(read().1.relaxed, "the helper thread is blocked");
+            let set = marker.relax().unwrap();
+            resume.send(()).unwrap();
+            set.await.unwrap();
+            assert!(read().1.relaxed);
+
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
+            rt::file::blocking(|| ()).await;
+            assert!(!read().1.relaxed);
+        });
     }
 
     #[test]

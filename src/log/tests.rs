@@ -135,6 +135,8 @@ fn a_reboot_is_no_loss_once_unsynced_records_have_been_synced_for_a_while() {
                     log.sync().await.expect("a sync");
                 }
                 (0..limits::MARKER_QUIET_S_MIN).for_each(|_| log.report_synced());
+                // The helper thread clears the marker.
+                crate::rt::file::blocking(|| ()).await;
                 if writes_again {
                     append_all(&*log, vec![record(1, 2, b"low", false)]).await;
                 }

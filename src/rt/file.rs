@@ -203,14 +203,19 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
         // Whoever asked may have given up.
         let _ = sender.send(done);
     };
-    let sent = HELPER.with(|helper| helper.get_or_init(start_helper).send(Box::new(guarded)));
-    if let Err(SendError(guarded)) = sent {
-        guarded();
-    }
+    in_background(guarded);
     match answer(receiver).await {
         Some(Ok(value)) => value,
         Some(Err(panic)) => resume_unwind(panic),
         None => unreachable!("the work sends whatever becomes of it"),
+    }
+}
+
+/// As [`blocking`], without waiting. `work` runs before all that this core submits later, and must not panic.
+pub fn in_background(work: impl FnOnce() + Send + 'static) {
+    let sent = HELPER.with(|helper| helper.get_or_init(start_helper).send(Box::new(work)));
+    if let Err(SendError(work)) = sent {
+        work();
     }
 }
 

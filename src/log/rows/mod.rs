@@ -145,6 +145,8 @@ impl RowLog {
             match rt::file::blocking(read).await {
                 Some(Err(error)) if disk::lacks_descriptors(&error) => {}
                 Some(result) => return result,
+                // Only a commit reopens it, and an idle log has none.
+                None if self.shared.state.borrow().queue.is_empty() => drop(self.sync()),
                 None => {}
             }
             if let Some(poison) = &self.shared.state.borrow().poison {
@@ -246,17 +248,18 @@ impl Shared {
     async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
         let sync = batches.iter().any(|batch| batch.sync);
         let priority = queue::priority(batches);
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark.relax())
+            && let Err(error) = marking.await
+        {
+            return Err(poison(&mut self.state.borrow_mut(), &error));
+        }
         let answer = {
-            let mut state = self.state.borrow_mut();
+            let state = self.state.borrow_mut();
             if let Some(poison) = &state.poison {
                 return Err(poison.error());
             }
             if !state.throttle.admits(priority) {
                 return Ok(Some(Shortage::Allowance));
-            }
-            match if sync { Ok(()) } else { state.mark.relax() } {
-                Ok(()) => {}
-                Err(error) => return Err(poison(&mut state, &error)),
             }
             self.committer.send(Turn {
                 operations: batches

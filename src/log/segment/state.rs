@@ -221,7 +221,7 @@ impl State {
 
     /// Whether `records`, none of which asks for a sync, can be written at once.
     pub(super) fn takes_plain(&mut self, records: &[Record], preallocator: &Preallocator) -> bool {
-        if self.phase == Phase::Writing || !self.queue.is_empty() {
+        if self.phase == Phase::Writing || !self.queue.is_empty() || !self.mark.admits_unsynced() {
             return false;
         }
         let bytes = FRAME_HEADER_BYTES as u64 + records_bytes(records);
@@ -246,7 +246,6 @@ impl State {
     }
 
     fn write_records_plain(&mut self, records: &[Record]) -> io::Result<()> {
-        self.mark.relax()?;
         let mut buffer = std::mem::take(&mut self.buffer);
         let splices = self.encode_records(&mut buffer, records);
         let result = self.put_buffered(&buffer, &splices);
@@ -509,7 +508,7 @@ impl State {
         true
     }
 
-    pub(super) fn mark_relaxed(&mut self) -> io::Result<()> {
+    pub(super) fn mark_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
         self.mark.relax()
     }
 

@@ -100,6 +100,9 @@ impl Shared {
 
     async fn write_frame(&self, turn: &[Batch], bytes: u64) -> io::Result<()> {
         let sync = turn.iter().any(|batch| batch.sync);
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark_relaxed()) {
+            marking.await?;
+        }
         let large = bytes > limits::LOG_FRAME_BYTES_LARGE as u64;
         let mut buffer = self.state.borrow_mut().take_buffer();
         let direct = {
@@ -110,9 +113,6 @@ impl Shared {
             };
             if direct.is_some() {
                 state.align();
-            }
-            if !sync {
-                state.mark_relaxed()?;
             }
             state.encode_turn(&mut buffer, turn);
             direct

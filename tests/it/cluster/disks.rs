@@ -53,6 +53,10 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
     cluster.wait_for_all(3);
     elect(&cluster, 0);
+    // The shutdown marker is cleared seconds after this write, often on the degraded disk.
+    cluster.await_some("a write at low", |cluster| {
+        (cluster.ask(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
+    });
     cluster.wait_for_all(3);
     await_idle_log(&cluster, 0);
     degrade(&volume);
