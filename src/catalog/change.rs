@@ -86,6 +86,14 @@ impl Change {
         std::str::from_utf8(row.value.as_ref()?).ok()?.parse().ok()
     }
 
+    /// The cluster version that its settings need.
+    pub fn version_of_settings(&self) -> u16 {
+        let rows = self.rows.iter().filter(|row| row.table == Table::Settings);
+        let names = rows.filter_map(|row| std::str::from_utf8(&row.name).ok());
+        let versions = names.map(super::version_of_setting);
+        versions.max().unwrap_or(super::version::FIRST)
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![LAYOUT, self.begins.into()];
         let put = |field: &[u8], out: &mut Vec<u8>| {

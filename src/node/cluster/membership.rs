@@ -244,6 +244,8 @@ pub struct Cluster {
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
     /// Until when a peer counts as withholding its vote, on the steady clock.
     pub peer_withholds_until_ms: Cell<u64>,
+    /// A version that the first group is known to have reached, and that every node has therefore spoken.
+    pub first_group_version: Cell<u16>,
 }
 
 /// What a node that asks for a place says about it.
@@ -616,15 +618,27 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// The lowest version that every member speaks; `None` where one does not answer.
-    pub async fn spoken_by_all(&self) -> Option<u16> {
-        let mut lowest = version::spoken();
-        for one in self.rpc.group.state().members {
-            if one.member.id != self.own.id {
-                let address = one.member.address.parse().ok()?;
-                let told = self.who_is_at(&address).await?;
-                lowest = lowest.min(told.speaks);
+    /// The lowest version that every member of every group speaks; `None` where one does not answer. Other groups
+    /// count because a group refuses connections with nodes that do not speak its version.
+    pub async fn spoken_by_all(&self, catalog_version: u16, is_partitioned: bool) -> Option<u16> {
+        if self.first_group_version.get() > catalog_version {
+            return Some(self.first_group_version.get());
+        }
+        let members = self.rpc.group.state().members.into_iter();
+        let members = members.filter(|one| one.member.id != self.own.id);
+        let addresses = members.map(|one| one.member.address.parse().ok());
+        let mut addresses: Vec<NodeAddress> = addresses.collect::<Option<_>>()?;
+        if is_partitioned {
+            let (map, own_group) = (self.map.borrow(), self.rpc.group.id());
+            if map.has_gap() {
+                return None;
             }
+            let others = map.members().filter(|(group, _)| *group != own_group);
+            addresses.extend(others.map(|(_, member)| member.address.clone()));
+        }
+        let mut lowest = version::spoken();
+        for address in addresses {
+            lowest = lowest.min(self.who_is_at(&address).await?.speaks);
         }
         Some(lowest)
     }

@@ -106,10 +106,16 @@ impl Groups {
         let difference = rpc::done(&answer)?;
         // What this build cannot apply must not reach the log.
         let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
+        let needed_version = change.version_of_settings();
         (*catalog)
             .clone()
             .make(catalog.mirroring(base, change)?)
             .ok()?;
+        // The first group's version has risen before this one's, which follows even if a member is down.
+        if needed_version > catalog.version() {
+            self.cluster.first_group_version.set(needed_version);
+            return None;
+        }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
         self.run(partition::MIRROR, &[&arguments[0], &arguments[1]])
             .await

@@ -272,14 +272,17 @@ impl Raft {
         }
         let is_alone = standing.authority == Authority::Alone;
         let mut told = feed_writer.told.take();
-        if catalog.version() < version::spoken() && (is_alone || is_due(feed_writer.asked_ms.get()))
-        {
+        let current = catalog.version();
+        let is_partitioned =
+            catalog.is_partitioned() || !self.state_machine.map.borrow().is_empty();
+        let has_others = !is_alone || is_partitioned;
+        if current < version::spoken() && (!has_others || is_due(feed_writer.asked_ms.get())) {
             feed_writer.asked_ms.set(clock::steady_ms());
             match &self.cluster {
-                Some(cluster) if !is_alone => {
+                Some(cluster) if has_others => {
                     let (cluster, told) = (cluster.clone(), feed_writer.told.clone());
                     rt::spawn(async move {
-                        let spoken = cluster.spoken_by_all().await;
+                        let spoken = cluster.spoken_by_all(current, is_partitioned).await;
                         told.set(Some(spoken.unwrap_or(version::FIRST)));
                     });
                 }

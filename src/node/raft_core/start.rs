@@ -235,6 +235,7 @@ pub async fn start_raft_on(
             map: state_machine.map.clone(),
             partitioner: OnceCell::new(),
             peer_withholds_until_ms: Cell::new(0),
+            first_group_version: Cell::new(0),
         });
         cluster.clone().enter(beginning, is_behind);
         cluster

@@ -1,8 +1,11 @@
 //! A cluster that starts partitioned, and groups that fail.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::{await_groups, begin_groups, expect, nodes_of};
+use quorate::limits::VERSIONS_ASKED_MS;
+
+use super::{await_groups, begin_groups, expect, nodes_of, split_line};
 use crate::kit::{Cluster, command, eventually, ok, shown};
 
 #[test]
@@ -90,4 +93,45 @@ fn a_group_is_recovered_without_the_others_noticing() {
     await_groups(&cluster, 2);
     expect(&mut cluster.connect(first), &[("INCR a", ":2")]);
     expect(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
+}
+
+/// A group at the new version would refuse connections with the other groups' old nodes.
+#[test]
+fn no_group_raises_its_version_before_all_are_upgraded() {
+    let old = Some(("QUORATE_SPEAKS", "2"));
+    let mut cluster = Cluster::together(4, 1, &[]);
+    cluster.start_with(0, &[], old);
+    let first = cluster.address(0);
+    for node in 1..4 {
+        cluster.start_with(node, &["--join", &first, "--join-as", "learner"], old);
+    }
+    let mut connection = cluster.connect(0);
+    let split = split_line(&cluster, 1..4, "SLOT 8192");
+    eventually("the split", || connection.ask(&split) == ok());
+    await_groups(&cluster, 2);
+    let upgrade = |cluster: &mut Cluster, node| {
+        cluster.stop(node);
+        cluster.start(node, &[]);
+        await_groups(cluster, 2);
+    };
+    let versions =
+        |cluster: &Cluster| [0, 1, 2, 3].map(|node| cluster.number(node, "raft_cluster_version"));
+
+    (0..3).for_each(|node| upgrade(&mut cluster, node));
+    std::thread::sleep(Duration::from_millis(2 * VERSIONS_ASKED_MS));
+    assert_eq!(versions(&cluster), [2; 4]);
+    eventually("the old node reaches the upgraded group", || {
+        cluster.ask(3, "SET b 1") == Some(ok())
+    });
+
+    upgrade(&mut cluster, 3);
+    eventually("version 3 in the first group", || {
+        versions(&cluster)[0] == 3
+    });
+    eventually("a new setting", || {
+        cluster.ask(0, "CONFIG SET min-durability all") == Some(ok())
+    });
+    eventually("the other group has both", || {
+        versions(&cluster) == [3; 4] && cluster.info(3, "server", "durability") == "all"
+    });
 }
