@@ -65,7 +65,8 @@ fn check_legacy(directory: &Path) -> Result<(), Fatal> {
 }
 
 /// Notes that the cluster's version has risen: older builds are kept out from here on. Durable when
-/// this returns. Blocks.
+/// this returns. It never lowers the version, although a restart begins at that of its checkpoint. Blocks.
 pub fn raise(directory: &Path, version: u16) -> io::Result<()> {
+    let version = version.max(stored_version(directory).unwrap_or(version));
     replace_file(directory, FILE, format!("{version}\n").as_bytes())
 }

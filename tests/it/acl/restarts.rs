@@ -102,3 +102,35 @@ fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
     cluster.start(1, &[]);
     eventually("it knows its users", || auth(&cluster) == ok());
 }
+
+/// The checkpoint is of the old cluster version, and only the log has the rise.
+#[test]
+fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
+    let mut cluster = Cluster::together(2, 1, &[]);
+    let peers = cluster.peers(2);
+    cluster.start(0, &["--cluster-peers", &peers]);
+    cluster.start_with(
+        1,
+        &["--cluster-peers", &peers],
+        Some(("QUORATE_SPEAKS", "2")),
+    );
+    cluster.wait_for_all(2);
+    let mut admin = cluster.connect(0);
+    eventually("version 2", || {
+        cluster.number(0, "raft_cluster_version") == 2
+    });
+    assert_eq!(admin.ask("SAVE"), ok());
+    cluster.stop(1);
+    cluster.start(1, &[]);
+    let file = cluster.directory(0).join("version");
+    let stored = || std::fs::read_to_string(&file).unwrap();
+    eventually("version 3", || stored() == "3\n");
+    assert_eq!(admin.ask("CONFIG SET requirepass new"), ok());
+    cluster.kill(1);
+    for _ in 0..2 {
+        cluster.stop(0);
+        cluster.start(0, &[]);
+        log_in(&cluster, 0, "new");
+    }
+    assert_eq!(stored(), "3\n");
+}
