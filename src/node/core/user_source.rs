@@ -65,7 +65,7 @@ pub struct UserSource {
     source: Source,
     /// The first read index has been delivered: the catalog is current once the shard has no backlog.
     is_delivered: bool,
-    /// Saved users let clients in, and the catalog may still be older than it was before the restart.
+    /// The catalog may still be older than it was before the restart.
     is_catching_up: bool,
     /// `None` on a witness, and on a simulated disk.
     file: Option<Arc<UserFile>>,
@@ -85,7 +85,7 @@ impl UserSource {
             None => Source::Unknown,
         };
         UserSource {
-            is_catching_up: matches!(source, Source::Saved(..)),
+            is_catching_up: !is_witness,
             source,
             is_delivered: false,
             file,
@@ -111,7 +111,7 @@ impl UserSource {
         self.is_delivered = true;
     }
 
-    /// Whether clients are served by a catalog that may be older than it was before the restart.
+    /// Whether the catalog may be older than it was before the restart.
     #[inline]
     pub fn is_catching_up(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
         self.is_catching_up = self.is_catching_up && (!self.is_delivered || has_backlog());
