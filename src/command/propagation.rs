@@ -178,6 +178,11 @@ impl Propagation {
         self.tell(spec, context, args, &mut |db, words| {
             passed.put(version, db, words);
         });
+        // A script can overwrite one key without end. It must not fail for that, since only some nodes have
+        // replicas. The limit is halved because the stream is built from copies.
+        if let Some(bytes_max) = context.reply_bytes_max {
+            passed.limit_last_mutation(bytes_max / 2);
+        }
         context.sink.passed = passed;
     }
 

@@ -42,7 +42,7 @@ impl Growth {
     }
 
     /// # Errors
-    /// The command may add data, and the script has exceeded its limit.
+    /// The command may add data, and its arguments do not fit within the limit.
     #[inline]
     pub fn before(
         &mut self,
@@ -53,9 +53,10 @@ impl Growth {
         let Some(limit) = self.limit.filter(|_| spec.flags.has(Flags::WRITE)) else {
             return Ok(Charge::Nothing);
         };
-        if self.bytes > limit as i64 && spec.flags.has(Flags::DENYOOM) {
+        // Arguments exist twice while the call runs: in its request and in the dataset.
+        if spec.flags.has(Flags::DENYOOM) && self.bytes + 2 * args.extent() as i64 > limit as i64 {
             return Err(Error::new(format!(
-                "OOM the script has added more than {limit} bytes of data. Write less at a time, or set \
+                "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
                  script-max-memory. Its earlier writes stay"
             )));
         }

@@ -12,6 +12,8 @@ use crate::version::Version;
 pub struct Propagated {
     bytes: Vec<u8>,
     commands: Vec<Place>,
+    /// Commands were dropped, so replicas need a full resync.
+    has_overflowed: bool,
 }
 
 /// One of them.
@@ -30,7 +32,25 @@ impl Propagated {
     pub const LOSSLESS: &'static [u8] = b"__LOSSLESS";
 
     pub fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.commands.is_empty() && !self.has_overflowed
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.has_overflowed
+    }
+
+    /// Drops all commands if those of the last mutation exceed `bytes_max`. O(log commands).
+    pub fn limit_last_mutation(&mut self, bytes_max: u64) {
+        if self.bytes.len() as u64 <= bytes_max {
+            return;
+        }
+        let last = self.commands.last().map(|place| place.version);
+        let earlier = { &self.commands }.partition_point(|place| Some(place.version) < last);
+        let begin = earlier.checked_sub(1).map_or(0, |at| self.commands[at].end);
+        if (self.bytes.len() - begin) as u64 > bytes_max {
+            self.clear();
+            self.has_overflowed = true;
+        }
     }
 
     /// Adds a command on database `db` for the mutation of this version. O(bytes).

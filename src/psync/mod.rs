@@ -133,9 +133,14 @@ impl Replicas {
     }
 
     /// Takes what a shard has changed. Answers who has something to send.
-    fn take(&self, part: Part) -> Vec<Waiting> {
+    fn take(&self, mut part: Part) -> Vec<Waiting> {
         if !self.is_on() {
             return Vec::new();
+        }
+        if part.passed.has_overflowed() {
+            tracing::warn!("a script wrote more than can be buffered for replicas");
+            self.replaced();
+            part.passed.clear();
         }
         let pieces = self.joining.borrow_mut().take(part);
         if pieces.is_empty() {

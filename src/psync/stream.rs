@@ -247,7 +247,7 @@ impl Stream {
         state.marks.clear();
         state.followed_ms = clock::now_ms();
         for one in &mut state.followers {
-            one.cut("this node installed a snapshot, or its group was split; full resync required");
+            one.cut("a snapshot, a split or a large script has left a gap; full resync required");
         }
         self.0.marked.notify_all();
     }

@@ -2,7 +2,7 @@
 
 use super::ARGS;
 use super::kernel::{limit, start};
-use crate::kit::{Cluster, Connection, Node, Value, bulk, eventually, field, ok, program};
+use crate::kit::{Cluster, Connection, Node, Redis, Value, bulk, eventually, field, ok, program};
 
 const MIB: u64 = 1 << 20;
 
@@ -135,7 +135,7 @@ fn the_default_is_lowered_only_from_cluster_version_3() {
 }
 
 /// Each would add or copy gigabytes, with next to nothing on Lua's heap.
-const DATA_HOGS: [&str; 9] = [
+const DATA_HOGS: [&str; 10] = [
     "for i = 1, 3000 do redis.call('set', 'k' .. i, v) end",
     "for i = 1, 3000 do redis.call('append', 'k' .. i % 7, v) end",
     "for i = 1, 3000 do redis.call('rpush', 'k', v) end",
@@ -145,6 +145,7 @@ const DATA_HOGS: [&str; 9] = [
     "redis.call('sadd', 'k', v) for i = 1, 3000 do redis.call('sunionstore', 'k' .. i, 'k') end",
     "redis.call('set', 'k', v) local t = {} for i = 1, 3000 do t[i] = 'k' end redis.call('mget', unpack(t))",
     "redis.call('sadd', 'k', v) redis.call('srandmember', 'k', -3000)",
+    "local t = {} for i = 1, 120 do t[i] = v end for i = 1, 25 do redis.call('rpush', 'k', unpack(t)) end",
 ];
 
 fn with_a_megabyte(script: &str) -> String {
@@ -193,6 +194,26 @@ fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts
 }
 
 #[test]
+fn a_script_that_overwrites_gigabytes_has_a_redis_replica_resync() {
+    let (directory, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (node, mut client) = small_node(directory.path());
+    let redis = Redis::start_on(home.path(), &[]);
+    let mut replica = redis.connect();
+    let follow = format!("REPLICAOF 127.0.0.1 {}", node.port);
+    assert_eq!(replica.ask(&follow), ok());
+    let mut run = |rounds: usize| {
+        let step = "redis.call('set', 'k', v) redis.call('incr', 'steps')";
+        let script = with_a_megabyte(&format!("for i = 1, {rounds} do {step} end"));
+        assert_eq!(client.call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
+        let steps = client.ask("GET steps");
+        eventually("the replica has it", || replica.ask("GET steps") == steps);
+        node.output().contains("full resync required")
+    };
+    assert_eq!([1, 10, 1000].map(&mut run), [false, false, true]);
+    run(1);
+}
+
+#[test]
 fn replicas_with_other_shard_counts_refuse_the_same_write() {
     let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.begin(3);
@@ -202,13 +223,13 @@ fn replicas_with_other_shard_counts_refuse_the_same_write() {
     assert_eq!(client.ask("FLUSHALL"), ok());
     let reply = client.call(&["EVAL", &with_a_megabyte(DATA_HOGS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
-    // The key that crosses 128 MiB is the last.
-    assert_eq!(client.ask("DBSIZE"), Value::Int(135));
+    // Twice the next value would cross 128 MiB.
+    assert_eq!(client.ask("DBSIZE"), Value::Int(133));
     cluster.kill(1);
     cluster.start(1, &[]);
     for node in 0..3 {
         eventually("the same keys", || {
-            cluster.ask(node, "DBSIZE") == Some(Value::Int(135))
+            cluster.ask(node, "DBSIZE") == Some(Value::Int(133))
         });
     }
 }
