@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::backup_store::{Metadata, SLOTS_FIELD};
-use crate::catalog::{Catalog, Phase};
+use crate::catalog::{Catalog, Phase, version_of_setting};
 use crate::checkpoint::{Store, Walk};
 use crate::clock;
 use crate::command::users;
@@ -230,6 +230,8 @@ impl Snapshot {
 fn metadata(catalog: &Catalog) -> Metadata {
     let (users, settings) = (users(catalog).iter(), catalog.settings());
     let users = users.map(|user| (user.name().to_vec(), user.rules()));
+    // After a rollback, the older release would report the others as left out.
+    let settings = settings.filter(|(name, _)| version_of_setting(name) <= catalog.version());
     let settings = settings.map(|(name, value)| (name.into(), value.into()));
     Metadata {
         users: users.collect(),

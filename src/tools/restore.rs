@@ -158,7 +158,7 @@ fn apply_metadata(
             None => Some("this build has no such cluster-wide setting".into()),
             // Setting this default would replace the limit that is fitted to the members' memory.
             Some(("script-max-memory", default)) if default.as_bytes() == value => None,
-            Some(_) if has_setting(node, name, value)? => None,
+            Some((_, default)) if has_setting(node, name, value, &default)? => None,
             Some(_) => refusal(node, &[b"CONFIG", b"SET", name, value])?,
         };
         if let Some(why) = refused {
@@ -192,9 +192,17 @@ fn apply_metadata(
     Ok(())
 }
 
-fn has_setting(node: &mut Pipeline, name: &[u8], value: &[u8]) -> Result<bool, String> {
-    let pair = node.call(&[b"CONFIG", &b"GET"[..], name])?;
-    Ok(pair.items().get(1).map(Reply::bytes) == Some(value))
+fn has_setting(
+    node: &mut Pipeline,
+    name: &[u8],
+    value: &[u8],
+    default: &str,
+) -> Result<bool, String> {
+    Ok(match node.call(&[b"CONFIG", &b"GET"[..], name])? {
+        Reply::Error(_) => false,
+        // A release that lacks the setting behaves as with its default.
+        pair => pair.items().get(1).map_or(default.as_bytes(), Reply::bytes) == value,
+    })
 }
 
 /// Runs a command, and returns its error reply if it has one.
