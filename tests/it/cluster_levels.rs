@@ -112,9 +112,8 @@ fn the_leader_alone_removes_what_is_due() {
     let (leader, followers) = roles(&three);
     let mut connections = connections(&three);
     let size = connections[leader].ask("DBSIZE");
-    let forwarded = |node| three.field(node, "raft_batches_forwarded");
-    // After the bootstrap a follower may forward one batch of its own: its limit for scripts.
-    eventually("keys expire while no follower forwards anything", || {
+    let forwarded = |node| three.number(node, "raft_batches_forwarded");
+    let is_clean = |_| {
         let before = followers.map(forwarded);
         for n in 0..50 {
             let line = format!("SET brief:{n} x PX 20");
@@ -126,7 +125,10 @@ fn the_leader_alone_removes_what_is_due() {
             });
         }
         followers.map(forwarded) == before
-    });
+    };
+    // Right after the bootstrap a follower may forward batches of its own: its limit for scripts.
+    let rounds = (0..20).map(is_clean).skip_while(|is_clean| !is_clean);
+    assert_eq!(rounds.take(3).collect::<Vec<_>>(), [true; 3]);
 }
 
 /// A leader that nobody hears any more reads on for as long as nobody else can lead, and no longer.

@@ -5,6 +5,18 @@ use crate::kit::{
     Cluster, Connection, PATIENCE, Redis, Server, bulk, eventually, free_port, integer, ok,
 };
 
+/// A new leader does not know at once which voters are missing.
+const NO_ELECTIONS: [&str; 2] = ["--cluster-election-ms", "2000"];
+
+/// A write at `all` is refused while a voter is starved of CPU.
+fn write_to_all(connection: &mut Connection, line: &str) {
+    eventually("all voters answer", || {
+        let reply = connection.ask(line);
+        assert!(reply == ok() || reply.is_error("NOREPLICAS"), "{reply:?}");
+        reply == ok()
+    });
+}
+
 fn set_minimum(connection: &mut Connection, level: &str) {
     let line = format!("CONFIG SET min-durability {level}");
     assert_eq!(connection.ask(&line), ok());
@@ -35,6 +47,7 @@ fn expect_refusals(connection: &mut Connection, key: &str) {
 #[test]
 fn it_binds_every_route_through_every_node() {
     let args = ["--durability", "low", "--eventual-databases", "15"];
+    let args = [&args[..], &NO_ELECTIONS].concat();
     let mut cluster = Cluster::together(3, 1, &args).with_cores(&[3, 2, 1]);
     let (peers, ports) = (cluster.peers(3), [(); 3].map(|()| free_port()));
     for (node, port) in ports.iter().enumerate() {
@@ -47,7 +60,7 @@ fn it_binds_every_route_through_every_node() {
     let mut admin = cluster.connect(0);
     assert_eq!(admin.ask("RPUSH list a"), integer(1));
     set_minimum(&mut admin, "all");
-    assert_eq!(admin.ask("WITH DURABILITY low SET accepted v"), ok());
+    write_to_all(&mut admin, "WITH DURABILITY low SET accepted v");
     cluster.kill(2);
     for (node, port) in ports[..2].iter().enumerate() {
         let mut connection = cluster.connect(node);
@@ -69,7 +82,8 @@ fn it_binds_every_route_through_every_node() {
 
 #[test]
 fn it_binds_writes_for_another_group() {
-    let mut cluster = Cluster::together(4, 1, &["--durability", "low"]);
+    let args = [["--durability", "low"], NO_ELECTIONS].concat();
+    let mut cluster = Cluster::together(4, 1, &args);
     cluster.begin(1);
     let first = cluster.address(0);
     for node in 1..4 {
@@ -94,14 +108,14 @@ fn it_binds_writes_for_another_group() {
 
 #[test]
 fn it_binds_the_writes_of_a_followed_redis() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::of_three(&NO_ELECTIONS);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let home = tempfile::tempdir().unwrap();
     let beside = |command: &mut std::process::Command| cluster.beside(0, command);
     let (redis, entrance) = Redis::start_beside(&cluster.entrance(0), home.path(), beside);
     let (mut source, mut admin) = (entrance.open(PATIENCE).unwrap(), cluster.connect(leader));
     set_minimum(&mut admin, "all");
-    assert_eq!(admin.ask("FLUSHALL"), ok());
+    write_to_all(&mut admin, "FLUSHALL");
     assert_eq!(
         admin.ask(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()

@@ -30,7 +30,9 @@ fn shifted_clock(folder: &Path, seconds: i64) -> PathBuf {
 #[test]
 fn a_follower_with_a_wrong_clock_reads_by_the_leaders() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 1, 3]);
+    // A node that loses its leader forgets the skew.
+    let args = ["--cluster-election-ms", "2000"];
+    let mut cluster = Cluster::together(3, 1, &args).with_cores(&[1, 1, 3]);
     cluster.start(0, &[]);
     let leader = cluster.address(0);
     assert_eq!(cluster.connect(0).ask("DEBUG SET-ACTIVE-EXPIRE 0"), ok());

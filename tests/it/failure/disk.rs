@@ -125,18 +125,28 @@ fn filled(disk: &Mounted, durability: &str) -> (Node, usize, String) {
     let args = [&ARGS[..], &["--durability", durability]].concat();
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
-    let (count, refusal) = set_until_refused(&mut connection, 10_000);
-    let Some(Value::Error(refusal)) = refusal else {
-        panic!("{durability}: {count} writes of 8 KB, then {refusal:?}");
-    };
-    assert!(count > 100, "{durability}: only {count} writes: {refusal}");
-    // Where that one had begun, it is open whether it comes back.
-    let fits = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
-    assert!(fits.contains(&true), "{durability}: {refusal}");
-    check(&mut connection, count);
-    let Value::Error(again) = connection.ask("SET a b") else {
-        panic!("{durability}: a write was acknowledged after the failure");
-    };
+    let (mut count, mut again) = (0, String::new());
+    // A slow checkpoint can have a write refused, and then free space.
+    eventually("a disk that stays full", || {
+        let (written, refusal) = set_until_refused(&mut connection, 10_000);
+        count = count.max(written);
+        let Some(Value::Error(refusal)) = refusal else {
+            panic!("{durability}: {count} writes of 8 KB, then {refusal:?}");
+        };
+        assert!(count > 100, "{durability}: only {count} writes: {refusal}");
+        // Where that one had begun, it is open whether it comes back.
+        let fits = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
+        assert!(fits.contains(&true), "{durability}: {refusal}");
+        check(&mut connection, count);
+        let Value::Error(reply) = connection.ask("SET a b") else {
+            eventually("the log says so", || {
+                node.output().contains("log writes resumed")
+            });
+            return false;
+        };
+        again = reply;
+        !again.contains("reserved for a checkpoint")
+    });
     check(&mut connection, count);
     (node, count, again)
 }
@@ -174,13 +184,12 @@ fn a_checkpoint_without_room_leaves_the_node_as_it_was() {
     let (count, refusal) = set_until_refused(&mut connection, 500);
     assert_eq!((count, refusal), (500, None));
     // The log has a segment ahead; nothing is left for anybody else.
-    let junk = disk.place.join("junk");
-    drop(fs::write(&junk, vec![1; 24 << 20]));
+    disk.fill(0);
     let reply = connection.ask("SAVE");
     assert!(matches!(reply, Value::Error(_)), "{reply:?}");
     check(&mut connection, count);
     assert!(node.output().contains("No space left"), "{}", node.output());
-    fs::remove_file(&junk).expect("room");
+    disk.free();
     assert_eq!(connection.ask("SAVE"), ok());
     node.kill();
     check_restarted(&disk.data(), count);

@@ -346,7 +346,9 @@ fn two_groups_hold_more_than_one_node_can() {
             break;
         }
     }
-    expect(&mut connection, &[("CONFIG SET maxmemory 36mb", "OK")]);
+    // That may have been a passing peak. This limit is below the group's values alone.
+    let mut other = cluster.connect(1);
+    expect(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
     eventually("a full group", || {
         connection.ask("SET a 1 XX").is_error("OOM")
     });
@@ -359,7 +361,6 @@ fn two_groups_hold_more_than_one_node_can() {
             ("DEL a", ":0"),
         ],
     );
-    let mut other = cluster.connect(1);
     expect(
         &mut other,
         &[("SET b 1", "OK"), ("CONFIG SET maxmemory 64mb", "OK")],

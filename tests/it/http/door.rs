@@ -207,7 +207,7 @@ fn other_machines_need_a_user_with_a_password() {
         401
     );
     assert_eq!(basic(&far, "app", "pass").ask("GET /v1/keys/a").text(), "1");
-    assert_eq!(far.ask("GET /readyz").status, 200);
+    assert_eq!(far.probe("/readyz").status, 200);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn too_much_is_refused_and_who_is_silent_keeps_nobody_out() {
             stream
         })
         .collect();
-    assert_eq!(client.ask("GET /readyz").status, 200);
+    assert_eq!(client.probe("/readyz").status, 200);
     drop(half_open);
 
     // Who leaves while his command waits is forgotten.

@@ -152,7 +152,7 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
         "redis_cluster_state 0",
         "redis_cluster_slots_fail 8192",
     ]);
-    assert_eq!(old.ask("GET /readyz").status, 200);
+    assert_eq!(old.probe("/readyz").status, 200);
     assert_eq!(old.ask("GET /v1/keys/bar").status, 200);
     let down = old.ask("GET /v1/keys/foo");
     assert_eq!(down.status, 503, "{}", down.text());

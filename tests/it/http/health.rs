@@ -16,7 +16,7 @@ fn a_node_alone_is_ready() {
         "/readyz?leader",
         "/readyz?linearizable=true&leader",
     ] {
-        let answer = client.ask(&format!("GET {path}"));
+        let answer = client.probe(path);
         assert_eq!(
             (answer.status, answer.text()),
             (200, "ok\n".into()),
@@ -62,7 +62,7 @@ fn a_cluster_tells_who_leads_and_who_is_cut_off() {
         (refused.status, refused.text()),
         (503, "not the leader: a follower\n".into())
     );
-    assert_eq!(client(follower).ask("GET /readyz?linearizable").status, 200);
+    assert_eq!(client(follower).probe("/readyz?linearizable").status, 200);
 
     let moved = client(follower).ask_with("PUT /v1/keys/a", b"1");
     assert_eq!(

@@ -104,6 +104,13 @@ impl Client {
         self.ask_with(line, b"")
     }
 
+    /// Asks a readiness route, and again if a busy machine has let its probe time out.
+    pub fn probe(&self, path: &str) -> Answer {
+        let mut answers = (0..30).map(|_| self.ask(&format!("GET {path}")));
+        let answer = answers.find(|answer| !answer.text().contains("the probe read timed out"));
+        answer.expect("a probe within its timeout")
+    }
+
     pub fn ask_with(&self, line: &str, body: &[u8]) -> Answer {
         Answer::read(&mut self.send(line, body)).expect("an answer")
     }

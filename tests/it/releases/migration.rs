@@ -100,12 +100,13 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
 #[test]
 fn the_version_is_recorded_while_legacy_entries_remain() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
-    fixture.start(1).connect();
+    let mut node = fixture.start(1);
+    node.connect();
     let file = fixture.directory(0).join("version");
-    assert_eq!(
-        std::fs::read_to_string(file).unwrap(),
-        format!("{NEWEST}\n")
-    );
+    eventually("the version is saved", || {
+        std::fs::read_to_string(&file).is_ok_and(|text| text == format!("{NEWEST}\n"))
+    });
+    node.kill();
     fixture.verify(&mut fixture.start(1).connect());
 }
 
