@@ -90,8 +90,8 @@ pub type Done = Box<dyn FnOnce(io::Result<()>)>;
 /// see [`Log::lacks_room`].
 pub trait Log {
     /// Appends consecutive records behind the last one. `done` is called in append order, at once
-    /// where no record asks for a sync and nothing unsynced-but-asked-for is ahead. The records
-    /// can be read back as soon as this returns.
+    /// where no record asks for a sync, nothing is queued ahead, and the shutdown marker is set. The
+    /// records can be read back as soon as this returns.
     ///
     /// # Panics
     /// When an index does not follow the one before it: a caller that leaves a hole must not go

@@ -332,6 +332,8 @@ fn done_is_called_in_append_order_and_at_once_where_nothing_waits() {
             );
         };
         push(1, false);
+        assert!(order.borrow().is_empty(), "the first waits for the marker");
+        log.sync().await.expect("sync");
         push(2, false);
         assert_eq!(*order.borrow(), [1, 2], "plain appends need no turn");
         for index in 3..20 {
