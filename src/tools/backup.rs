@@ -3,8 +3,9 @@
 use clap::Command;
 
 use crate::backup_store::{Location, Metadata};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, version_of_setting};
 use crate::rdb::AUX_VERSION;
+use crate::resp_client::Info;
 
 use super::arguments::Arguments;
 use super::export::copy;
@@ -104,7 +105,15 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
     }
     match source.link.call(&["CONFIG", "GET", "*"])?.ok() {
         Ok(pairs) => {
-            for (name, _) in Catalog::default().settings() {
+            // After a rollback, the older release would report newer settings as left out.
+            let info = Info::of(&source.link.call(&["INFO", "raft"])?);
+            let version = info
+                .text("raft_cluster_version")
+                .parse()
+                .unwrap_or(u16::MAX);
+            let defaults = Catalog::default();
+            let known = defaults.settings();
+            for (name, _) in known.filter(|(name, _)| version_of_setting(name) <= version) {
                 let mut pairs = pairs.items().chunks_exact(2);
                 if let Some(pair) = pairs.find(|pair| pair[0].bytes() == name.as_bytes()) {
                     let value = pair[1].bytes().to_vec();

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::kit::{Connection, Node, Redis, Server, Value, bulk, eventually, field, ok};
+use crate::kit::{Connection, Node, Redis, Server, Value, bulk, eventually, field, ok, program};
 
 use super::targets::{connect, run_all};
 use super::{Outcome, quorate, text};
@@ -158,6 +158,32 @@ fn what_cannot_be_applied_is_named_and_opens_nothing() {
         let connection = Connection::open(node.port, crate::kit::PATIENCE);
         connection.is_ok_and(|mut connection| connection.ask("GET key").is_error("NOAUTH"))
     });
+}
+
+/// The older release would report a setting that it lacks as left out.
+#[test]
+fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
+    for (version, has_minimum) in [("2", false), ("3", true)] {
+        let home = tempfile::tempdir().unwrap();
+        let [data, folder, restored] =
+            ["data", "backups", "restored"].map(|name| home.path().join(name));
+        let mut node = Node::start_prepared(program(), &data, &[], |command| {
+            command.env("QUORATE_SPEAKS", version);
+        });
+        assert_eq!(node.connect().ask("SET key value"), ok());
+        let from = format!("127.0.0.1:{}", node.port);
+        quorate(&["backup", text(&folder), "--from", &from]).expect_done();
+        let mut files = std::fs::read_dir(&folder).unwrap();
+        let file = files.next().unwrap().unwrap().path();
+        let backup = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
+        assert_eq!(backup.contains("min-durability"), has_minimum);
+
+        quorate(&["restore", text(&file), "--dir", text(&restored)]).expect_done();
+        let mut node = Node::start(&restored, &["--maxmemory", "100mb"]);
+        let info = node.connect().ask("INFO memory").text();
+        let limit: u64 = field(&info, "script_max_memory").unwrap().parse().unwrap();
+        assert!(limit <= 256 << 20, "{limit}");
+    }
 }
 
 #[test]
