@@ -487,9 +487,10 @@ fn a_stop_on_a_full_disk_is_no_loss() {
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
         log.close().await.expect("a stop");
-        let last = answers.pop().unwrap().await.expect("done is called");
-        last.expect_err("it is abandoned");
-        kill(log).await;
+        // No turn of the executor is needed to release the directory.
+        drop(log);
+        let last = answers.pop().unwrap().try_recv().unwrap();
+        last.expect("done is called").expect_err("it is abandoned");
         let (log, recovery) = open_quietly(&directory, Backend::Segment, small()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);
         kill(log).await;

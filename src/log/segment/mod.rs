@@ -84,12 +84,14 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use self::state::State;
 use crate::error::Fatal;
+use crate::limits::LOG_ROOM_AGAIN_MS;
 use crate::rt;
 use preallocator::{Preallocator, SegmentPool};
 
@@ -320,6 +322,9 @@ impl Log for SegmentLog {
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             if self.shared.state.borrow_mut().throttle.close() {
+                // The writer holds the directory's lock until its next attempt, which ends its wait.
+                let timeout = Duration::from_millis(4 * LOG_ROOM_AGAIN_MS);
+                rt::net::within(timeout, self.sync()).await;
                 return Ok(());
             }
             self.sync().await?;
