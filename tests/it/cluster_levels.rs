@@ -127,8 +127,8 @@ fn the_leader_alone_removes_what_is_due() {
         followers.map(forwarded) == before
     };
     // Right after the bootstrap a follower may forward batches of its own: its limit for scripts.
-    let rounds = (0..20).map(is_clean).skip_while(|is_clean| !is_clean);
-    assert_eq!(rounds.take(3).collect::<Vec<_>>(), [true; 3]);
+    let rounds: Vec<bool> = (0..10).map(is_clean).collect();
+    assert!(rounds.windows(3).any(|run| run == [true; 3]), "{rounds:?}");
 }
 
 /// A leader that nobody hears any more reads on for as long as nobody else can lead, and no longer.

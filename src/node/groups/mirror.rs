@@ -114,7 +114,9 @@ impl Groups {
         // The first group's version has risen before this one's, which follows even if a member is down.
         if needed_version > catalog.version() {
             self.cluster.first_group_version.set(needed_version);
-            return None;
+            let has_risen = || self.catalog.borrow().version() >= needed_version;
+            let risen = self.wait_until(SHARED_CATALOG_WAIT_MS, has_risen);
+            risen.await.then_some(())?;
         }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
         self.run(partition::MIRROR, &[&arguments[0], &arguments[1]])

@@ -20,6 +20,7 @@ use crate::error::Fatal;
 use crate::limits::{VERSION_SAVE_RETRY_MS, VERSIONS_ASKED_MS};
 use crate::node::raft_status::{Authority, Proposer};
 use crate::rt;
+use crate::slot::SlotRange;
 
 use super::Raft;
 
@@ -274,7 +275,7 @@ impl Raft {
         let mut told = feed_writer.told.take();
         let current = catalog.version();
         let is_partitioned =
-            catalog.is_partitioned() || !self.state_machine.map.borrow().is_empty();
+            catalog.slots() != SlotRange::ALL || !self.state_machine.map.borrow().is_empty();
         let has_others = !is_alone || is_partitioned;
         if current < version::spoken() && (!has_others || is_due(feed_writer.asked_ms.get())) {
             feed_writer.asked_ms.set(clock::steady_ms());
