@@ -70,6 +70,8 @@ pub struct Found {
     pub is_enough: bool,
     /// Members beside the leader that have it.
     pub others: usize,
+    /// The group whose leader said so.
+    pub group: u16,
 }
 
 /// What the leader knows.
@@ -257,13 +259,14 @@ impl Acks {
         while let Some(deadline) = self.first_deadline() {
             let held = Instant::now() + Duration::from_millis(COPIES_HELD_MS);
             let deadline = deadline.min(held);
+            let group = self.group.leader_group();
             let known = if self.group.is_leader() {
                 self.known_once(deadline, || self.wants()).await
             } else {
                 self.ask(deadline).await
             };
             let is_known = known.is_some();
-            self.settle(&known.unwrap_or_default());
+            self.settle(&known.unwrap_or_default(), group);
             if !is_known {
                 rt::sleep(Duration::from_millis(FORWARD_AGAIN_MS)).await;
             }
@@ -280,13 +283,13 @@ impl Acks {
     }
 
     /// Tells those who wait for what is there, and those who waited long enough.
-    fn settle(&self, known: &Known) {
+    fn settle(&self, known: &Known, group: u16) {
         let now = Instant::now();
         let mut waits = self.waits.borrow_mut();
         for mut wait in std::mem::take(&mut *waits) {
             let mut found = known.find(wait.want);
             wait.others = wait.others.max(found.others);
-            found.others = wait.others;
+            (found.others, found.group) = (wait.others, group);
             if found.is_enough || wait.deadline <= now {
                 // Who asked may be gone.
                 let _ = wait.found.send(found);
@@ -372,7 +375,11 @@ impl Known {
                 self.synced >= want.index && voters.all(|(_, matched)| has(matched))
             }
         };
-        Found { is_enough, others }
+        Found {
+            is_enough,
+            others,
+            ..Found::default()
+        }
     }
 
     fn written(&self) -> Bytes {
@@ -417,7 +424,8 @@ mod tests {
             (9, Need::Others(2), false, 1),
             (0, Need::Others(3), false, 2),
         ] {
-            assert_eq!(find(index, need), Found { is_enough, others });
+            let found = find(index, need);
+            assert_eq!((found.is_enough, found.others), (is_enough, others));
         }
         // A leader that has not synced it, and one that knows of nobody.
         let behind = Known { synced: 6, ..known };

@@ -116,10 +116,8 @@ pub struct State {
     pub rng: Rng,
     /// For the main task to send: deliveries to every shard, refusals to the core they came from.
     pub outgoing: VecDeque<Outgoing>,
-    /// Batches that were applied and whose replies wait for every voter, with their indexes.
-    at_all: Vec<(u64, Arc<Local>)>,
-    /// The index of the last fork entry that was applied, or 0. Earlier entries are another group's.
-    fork_index: u64,
+    /// Batches that were applied and whose replies wait for every voter, with their entries.
+    at_all: Vec<(Position, Arc<Local>)>,
     /// The digest that the next entry is to ask for.
     pub digest_due: Option<OrderSlice>,
     /// Index of the last entry that had batches.
@@ -220,7 +218,6 @@ impl Sequencer {
         writer.push(entry::LEADER, &command);
         let mut state = self.state.borrow_mut();
         if split.is_fork {
-            state.fork_index = position.index;
             state.leave_group();
         }
         state.looked_ms = 0;
@@ -266,8 +263,8 @@ impl Sequencer {
     }
 
     /// Batches that were applied since the last call and whose replies wait for every voter, with
-    /// their indexes. To be followed by [`Sequencer::release`] for each.
-    pub fn take_at_all(&self) -> Vec<(u64, Arc<Local>)> {
+    /// their entries. To be followed by [`Sequencer::release`] for each.
+    pub fn take_at_all(&self) -> Vec<(Position, Arc<Local>)> {
         std::mem::take(&mut self.state.borrow_mut().at_all)
     }
 
@@ -287,11 +284,6 @@ impl Sequencer {
         state.fresh = true;
         drop(state);
         self.parker.notify();
-    }
-
-    /// Whether the entry at `index` is one of a group that this node has left.
-    pub fn precedes_fork(&self, index: u64) -> bool {
-        index < self.state.borrow().fork_index
     }
 
     /// Index of the last entry with batches.
@@ -395,7 +387,6 @@ impl State {
             rng: Rng::new(clock::now_us()),
             outgoing: VecDeque::new(),
             at_all: Vec::new(),
-            fork_index: 0,
             digest_due: None,
             written_index: 0,
             room: Eviction::default(),
@@ -517,7 +508,7 @@ impl State {
                         let local = self.queue.take(name.number, before);
                         answered += local.as_ref().map_or(0, |local| local.callers.len());
                         let waits = local.iter().filter(|local| local.all);
-                        let waits = waits.map(|local| (position.index, local.clone()));
+                        let waits = waits.map(|local| (position, local.clone()));
                         self.at_all.extend(waits);
                         local
                     } else {

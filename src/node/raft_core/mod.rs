@@ -58,7 +58,7 @@ use crate::error::Unavailable;
 use crate::limits::{
     ALL_VOTERS_MS, LOG_RECENT_BYTES_LEAST, LOG_RECENT_BYTES_MAX, WITNESS_LOG_BYTES,
 };
-use crate::log::Log;
+use crate::log::{Log, Position};
 use crate::lua;
 use crate::metrics::PersistenceInfo;
 use crate::node::cluster::cluster_id::ClusterId;
@@ -67,7 +67,7 @@ use crate::node::cluster::membership::Cluster;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
-use crate::raft::{Group, Member};
+use crate::raft::{Group, Member, group_of};
 use crate::rt;
 
 use super::cluster::acks::{Acks, Need, Want};
@@ -170,14 +170,14 @@ impl Raft {
     /// Proposes what waits, or sends it to who leads. Answers whether it proposed.
     pub fn send_on(&self) -> bool {
         let proposed = self.sequencer.propose(&self.group, clock::steady_ms());
-        for (index, local) in self.sequencer.take_at_all() {
+        for (Position { index, term, .. }, local) in self.sequencer.take_at_all() {
             let (copies, sequencer) = (self.copies.clone(), self.sequencer.clone());
             rt::spawn(async move {
                 let need = Need::AllVoters;
                 let patience = Duration::from_millis(ALL_VOTERS_MS);
                 let found = copies.wait(Want { index, need }, patience).await;
                 // A new group's leader cannot vouch for the old group's voters.
-                sequencer.release(local, found.is_enough && !sequencer.precedes_fork(index));
+                sequencer.release(local, found.is_enough && found.group == group_of(term));
             });
         }
         if let Some(cluster) = &self.cluster {

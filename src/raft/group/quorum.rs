@@ -7,6 +7,7 @@ use openraft::{AsyncRuntime, ServerState};
 
 use crate::error::Unavailable;
 use crate::log::Position;
+use crate::raft::lineage::group_of;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::LogId;
 
@@ -54,6 +55,12 @@ impl Group {
         let id = hint.or(metrics.current_leader)?;
         let node = metrics.membership_config.get_node(&id)?;
         Some(node.member(id))
+    }
+
+    /// The group that [`leader`](Group::leader) leads. In a split, that changes before the fork entry arrives.
+    pub fn leader_group(&self) -> u16 {
+        let hinted = self.leader_hint().map(|leader| leader.term);
+        group_of(hinted.unwrap_or_else(|| self.raft.metrics().borrow_watched().current_term))
     }
 
     /// Whether a quorum is there as far as this member can know: on the leader, whether one has
