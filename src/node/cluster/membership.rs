@@ -330,12 +330,14 @@ impl Cluster {
     }
 
     async fn try_to_settle(&self, beginning: &Beginning, tries: &mut u32) {
-        // The entry that lists a new learner may yet be truncated: it asks until the leader has answered.
-        let awaits_answer = || {
-            let is_pending = self.rpc.group.state().role == Role::Learner;
-            self.is_new && self.preference.is_learner && is_pending
+        // The entry that lists a joining node may yet be truncated, and a node outside the membership is not told.
+        let may_be_truncated = || {
+            let group = &self.rpc.group;
+            let is_running = group.state().role != Role::Down;
+            let is_committed = group.is_committed_member(!self.preference.is_learner);
+            !self.preference.keeps_role && is_running && !is_committed
         };
-        while !self.is_settled() || awaits_answer() {
+        while !self.is_settled() || may_be_truncated() {
             let taken_in = match beginning {
                 Beginning::Found(expected) => self.begin_among_found(*expected, *tries).await,
                 Beginning::Alone => self.ask_for_a_place(&[]).await,
@@ -420,7 +422,11 @@ impl Cluster {
     /// Asks the leader, as far as it is known here, then `others`, to make this node a member at its
     /// address. Answers whether that was done.
     pub(super) async fn ask_for_a_place(&self, others: &[NodeAddress]) -> bool {
-        let request = candidacy(&self.own, self.is_new, self.preference);
+        // The entry that added this node may have been lost in the crash that interrupted its join. Without any
+        // applied state it is as good as empty: the leader replaces whatever differs in its log.
+        let is_empty = self.rpc.group.state().applied_index.is_none();
+        let is_new = self.is_new || (is_empty && !self.preference.keeps_role);
+        let request = candidacy(&self.own, is_new, self.preference);
         if self.rpc.group.is_leader() {
             let answer = self.admit(self.own.clone(), false, self.preference).await;
             return rpc::done(&answer).is_some();
@@ -524,14 +530,15 @@ impl Cluster {
             }
             _ => {}
         }
+        let is_promoted = !stays_learner || replaces_voter;
         match known {
-            Some(known) if *known == node => {}
+            Some(known) if *known == node && is_promoted => {}
             Some(_) => group.replace(node.clone()).await?,
             None => group.add_learner(node.clone()).await?,
         }
-        match stays_learner && !replaces_voter {
-            true => Ok(()),
-            false => group.promote(node.id).await,
+        match is_promoted {
+            true => group.promote(node.id).await,
+            false => Ok(()),
         }
     }
 

@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::metrics::RaftMetrics;
 use openraft::{AsyncRuntime, ChangeMembers};
 
 use crate::error::Unavailable;
@@ -101,7 +102,7 @@ impl Group {
         let _changing = self.begin_change().await?;
         let members = self.members_now();
         match members.get_node(&member.id) {
-            Some(known) if known.addr == member.address => return Ok(()),
+            Some(known) if known.addr == member.address => return self.confirm(&members).await,
             Some(known) => return invalid(format!("node {} is at {}", member.id, known.addr)),
             None => refuse_taken(&members, &member)?,
         }
@@ -136,7 +137,7 @@ impl Group {
         let _changing = self.begin_change().await?;
         let members = self.members_now();
         if members.voter_ids().any(|voter| voter == id) {
-            return Ok(());
+            return self.confirm(&members).await;
         }
         refuse_leaving(&members, id)?;
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
@@ -189,7 +190,7 @@ impl Group {
             ..Node::from(&member)
         };
         if *known == node {
-            return Ok(());
+            return self.confirm(&members).await;
         }
         if known.is_witness != member.is_witness {
             return invalid(format!(
@@ -243,7 +244,7 @@ impl Group {
             return invalid(format!("node {id} is not a member"));
         }
         if !members.voter_ids().any(|voter| voter == id) {
-            return Ok(());
+            return self.confirm(&members).await;
         }
         let rest: BTreeSet<u64> = members.voter_ids().filter(|voter| *voter != id).collect();
         if rest.is_empty() {
@@ -262,6 +263,31 @@ impl Group {
     pub(super) fn members_now(&self) -> Arc<StoredMembership> {
         let metrics = self.raft.metrics();
         metrics.borrow_watched().membership_config.clone()
+    }
+
+    /// Whether this node is a member by an entry that no leader can truncate; if `as_voter`, one that is a voter or
+    /// leaves to become one.
+    pub fn is_committed_member(&self, as_voter: bool) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = match metrics.membership_config.log_id() {
+            // Every log of the cluster begins with the bootstrap's entry.
+            Some(at) if at.index == 0 => &metrics.membership_config,
+            _ => &metrics.committed_membership_config,
+        };
+        members.get_node(&metrics.id).is_some_and(|node| {
+            !as_voter || node.leaves_for.is_some() || members.voter_ids().any(|id| id == metrics.id)
+        })
+    }
+
+    /// Completes a change that `members` shows as made. An earlier attempt may have left that entry uncommitted.
+    async fn confirm(&self, members: &StoredMembership) -> Result<(), ChangeError> {
+        let is_committed = |now: &RaftMetrics<Types>| {
+            (now.committed_membership_config.log_id() == members.log_id()).then_some(())
+        };
+        let deadline = Instant::now() + self.lease();
+        let committed = self.watch_until(deadline, is_committed).await?;
+        committed.ok_or(Unavailable::Uncertain.into())
     }
 
     /// Makes a change, through a joint configuration where votes change.

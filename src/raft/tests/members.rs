@@ -1,8 +1,9 @@
 //! Changes of membership and of leadership.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures::future::join;
+use futures::future::{join, select};
 use openraft::AsyncRuntime;
 
 use super::lan::Way;
@@ -442,6 +443,35 @@ fn a_change_of_votes_that_its_leader_left_half_made_is_completed_by_the_next() {
         let unknown = Err(ChangeError::Unavailable(Unavailable::Uncertain));
         assert!(changed.is_ok() || changed == unknown, "{changed:?}");
         propose(next, 5..10).await;
+        cluster.agree(&payloads(0..10)).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
+    Glommio::run(async {
+        let mut cluster = Cluster::start().await;
+        cluster.add_waiting(4).await;
+        let old = cluster.leader(|_| true).await;
+        propose(old, 0..5).await;
+        cluster.lan.cut(old.id);
+        // The first attempt is abandoned, as after its timeout.
+        let appended = until(|| all(old).contains(&4).then_some(()));
+        select(pin!(old.group.add_learner(member(4))), pin!(appended)).await;
+        let group = &old.group;
+        let (added, replaced) = (group.add_learner(member(4)), group.replace(member(4)));
+        let uncertain = Err(ChangeError::Unavailable(Unavailable::Uncertain));
+        assert_eq!(added.await, uncertain);
+        assert!(replaced.await.is_err() && group.demote(4).await.is_err());
+
+        let next = cluster.leader(|id| id != old.id).await;
+        assert_eq!(all(next), [1, 2, 3]);
+        cluster.lan.heal(old.id);
+        propose(next, 5..10).await;
+        for _ in 0..2 {
+            next.group.add_learner(member(4)).await.expect("added");
+        }
         cluster.agree(&payloads(0..10)).await;
         cluster.stop().await;
     });

@@ -76,3 +76,30 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     cluster.start(2, &witness);
     await_voters(&cluster, 4);
 }
+
+#[test]
+fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
+    let mut cluster = Cluster::together(4, 1, &[]);
+    // The leader accepts a change for one election timeout after it has lost its quorum.
+    let peers = cluster.peers(3);
+    let patient = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
+    (0..3).for_each(|node| cluster.start(node, &patient));
+    cluster.wait_for_all(3);
+    let leader = cluster.leader();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    followers.iter().for_each(|node| cluster.kill(*node));
+    cluster.start(3, &["--join", &cluster.address(leader)]);
+    cluster.await_some("the uncommitted entry arrives", |cluster| {
+        let is_listed = !cluster.field(3, "raft_learners").is_empty();
+        (is_listed && cluster.number(3, "raft_synced_index") > 0).then_some(())
+    });
+    cluster.kill(3);
+    cluster.kill(leader);
+
+    followers.iter().for_each(|node| cluster.start(*node, &[]));
+    cluster.start(3, &["--join", &cluster.address(followers[0])]);
+    cluster.await_some("four voters", |cluster| {
+        let voters = cluster.field(followers[0], "raft_voters");
+        (voters.split(',').count() == 4).then_some(())
+    });
+}
