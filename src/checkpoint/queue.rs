@@ -138,35 +138,26 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Ends the checkpoint behind the chunks that are in. Only the first end counts.
+    /// Completes the checkpoint after the queued chunks, unless it fails or is aborted first.
     pub fn finish(&self, outcome: Outcome) {
-        self.end(End::Finish(outcome));
+        let mut state = self.state.lock();
+        if state.failed.is_some() || state.end.is_some() {
+            let _ = outcome.send(Err(state.failure()));
+            return;
+        }
+        state.end = Some(End::Finish(outcome));
+        state.wake_all();
+        self.arrived.notify_one();
     }
 
-    /// Gives the checkpoint up.
+    /// Aborts the checkpoint, unless the thread has already begun to publish it.
     pub fn abort(&self) {
-        self.end(End::Abort);
+        self.state.lock().abort();
+        self.arrived.notify_one();
     }
 
     pub fn is_aborted(&self) -> bool {
         matches!(self.state.lock().end, Some(End::Abort))
-    }
-
-    fn end(&self, end: End) {
-        let mut state = self.state.lock();
-        match end {
-            End::Finish(outcome) if state.failed.is_some() => {
-                let _ = outcome.send(Err(state.failure()));
-            }
-            end => {
-                if let End::Abort = end {
-                    state.forget_chunks();
-                }
-                state.end.get_or_insert(end);
-            }
-        }
-        state.wake_all();
-        self.arrived.notify_one();
     }
 
     /// Refuses everything from here on. Whoever waits for the outcome gets the error too.
@@ -175,11 +166,7 @@ impl Queue {
         state
             .failed
             .get_or_insert((error.kind(), error.to_string()));
-        state.forget_chunks();
-        if let Some(End::Finish(outcome)) = state.end.replace(End::Abort) {
-            let _ = outcome.send(Err(state.failure()));
-        }
-        state.wake_all();
+        state.abort();
     }
 
     /// The next thing to do. Blocks.
@@ -225,11 +212,16 @@ impl State {
         }
     }
 
-    fn forget_chunks(&mut self) {
+    /// Discards the queued chunks and any pending finish, which would publish a checkpoint without them.
+    fn abort(&mut self) {
         self.chunks.clear();
         self.bytes = 0;
         // Whoever waits for it hears that it was dropped.
         self.seal = None;
+        if let Some(End::Finish(outcome)) = self.end.replace(End::Abort) {
+            let _ = outcome.send(Err(self.failure()));
+        }
+        self.wake_all();
     }
 
     fn wake_all(&mut self) {
@@ -243,6 +235,17 @@ mod tests {
 
     use super::*;
     use crate::sync::block_on;
+
+    #[test]
+    fn an_abort_overrides_a_pending_finish() {
+        let queue = Queue::default();
+        queue.try_put(vec![1]).unwrap();
+        let (outcome, done) = oneshot::channel();
+        queue.finish(outcome);
+        queue.abort();
+        assert!(matches!(queue.take(), Work::Abort));
+        assert!(block_on(done).unwrap().is_err());
+    }
 
     #[test]
     fn what_waits_is_bounded() {

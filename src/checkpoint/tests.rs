@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::SystemTime;
 
 use fjall::{Database, KeyspaceCreateOptions, PersistMode};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 
 use crate::error::Fatal;
 use crate::slot::{shard_of, slot_of, slots_of};
@@ -315,6 +315,29 @@ fn a_checkpoint_that_is_not_finished_leaves_the_one_before() {
     assert!(load(&store, 3).unwrap().unwrap().1 == first);
     drop(store);
     assert_eq!(images(dir.path()), ["image-1"]);
+}
+
+/// The thread is still creating the image when the store is dropped, so every chunk is still queued.
+#[test]
+fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let small = |seed| -> Model { model(seed, 50).into_iter().take(50).collect() };
+    let (first, second) = (small(1), small(2));
+    for round in 0..20 {
+        let store = Store::open(dir.path()).unwrap();
+        write(&store, 2 * round + 1, &first, 1);
+        let writer = begin(&store, 2 * round + 2);
+        feed(&writer, &second, None, 1);
+        let mut finishing = Box::pin(writer.finish());
+        let early = (&mut finishing).now_or_never();
+        drop(store);
+        let expected = match early.unwrap_or_else(|| block_on(finishing)) {
+            Ok(_) => &second,
+            Err(_) => &first,
+        };
+        let store = Store::open(dir.path()).unwrap();
+        assert!(load(&store, 1).unwrap().unwrap().1 == *expected);
+    }
 }
 
 /// Copies the directory again and again while a checkpoint is completed, and loads what each copy has:
