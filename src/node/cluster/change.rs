@@ -108,10 +108,10 @@ async fn take_in(group: &Group, member: Member, learner: bool) -> Result<(), Cha
         .iter()
         .map(|one| &one.member)
         .filter(|one| one.id != id);
-    if let Some(before) = others.find(|one| one.address == member.address) {
-        group.remove(before.id).await?;
+    match others.find(|one| one.address == member.address) {
+        Some(before) => group.supersede(before.id, member).await?,
+        None => group.add_learner(member).await?,
     }
-    group.add_learner(member).await?;
     match learner {
         true => Ok(()),
         false => group.promote(id).await,

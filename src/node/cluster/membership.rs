@@ -461,6 +461,13 @@ impl Cluster {
     /// Makes a node a member at its address, on the leader. Where a new one is at the address of another, that has
     /// lost its data, id and all: it goes.
     pub async fn admit(&self, node: Member, is_new: bool, preference: Preference) -> Bytes {
+        // A leader that has just restarted learns of the other groups by replaying its log.
+        if !self.rpc.group.replicates_to(node.id)
+            && self.rpc.group.is_leader()
+            && let Err(error) = self.rpc.group.apply_committed().await
+        {
+            return self.refusal(&error.into());
+        }
         if let Some(address) = self.other_group_of(&node) {
             return rpc::not_leader(Some(&address.to_string()));
         }
@@ -516,25 +523,22 @@ impl Cluster {
         // A bootstrap demotes nodes before it splits them off.
         let stays_learner =
             preference.is_learner || (is_forming || preference.keeps_role) && known.is_some();
-        match before {
-            Some(before) if known.is_none() => {
+        let is_promoted = !stays_learner || replaces_voter;
+        match (known, before) {
+            (None, None) => group.add_learner(node.clone()).await?,
+            (None, Some(before)) => {
                 tracing::info!(
                     "{} restarted without its data; replacing the old member",
                     node.address
                 );
-                group.remove(before.id).await?;
+                group.supersede(before.id, node.clone()).await?;
             }
-            Some(before) if !self.lives_there(&node).await => {
+            (Some(_), Some(before)) if !self.lives_there(&node).await => {
                 let text = format!("{} is the address of node {}", node.address, before.id);
                 return Err(ChangeError::Invalid(text));
             }
-            _ => {}
-        }
-        let is_promoted = !stays_learner || replaces_voter;
-        match known {
-            Some(known) if *known == node && is_promoted => {}
-            Some(_) => group.replace(node.clone()).await?,
-            None => group.add_learner(node.clone()).await?,
+            (Some(known), _) if *known == node && is_promoted => {}
+            (Some(_), _) => group.replace(node.clone()).await?,
         }
         match is_promoted {
             true => group.promote(node.id).await,

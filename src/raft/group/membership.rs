@@ -111,6 +111,29 @@ impl Group {
             .await
     }
 
+    /// Replaces member `old`, which lost its data, with the learner `member` at the same address. One entry does both,
+    /// so the address never looks free to another group.
+    ///
+    /// # Errors
+    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if `old` is leaving for a new group, which replaces it.
+    pub async fn supersede(&self, old: u64, member: Member) -> Result<(), ChangeError> {
+        let changing = self.begin_change().await?;
+        let members = self.members_now();
+        refuse_leaving(&members, old)?;
+        if let Some(known) = members.get_node(&member.id) {
+            return invalid(format!("node {} is at {}", member.id, known.addr));
+        }
+        if at_address(&members, &member) != Some(old) {
+            return invalid(format!("node {old} is not at {}", member.address));
+        }
+        self.take_vote(old, &changing).await?;
+        self.change(Changes::Batch(vec![
+            Changes::RemoveNodes([old].into()),
+            Changes::AddNodes([(member.id, Node::from(&member))].into()),
+        ]))
+        .await
+    }
+
     /// Makes a learner a voter once it has nearly all of the log. Does nothing to a voter.
     ///
     /// # Errors
@@ -263,6 +286,16 @@ impl Group {
     pub(super) fn members_now(&self) -> Arc<StoredMembership> {
         let metrics = self.raft.metrics();
         metrics.borrow_watched().membership_config.clone()
+    }
+
+    /// Waits until this node, as leader, has applied every committed entry.
+    ///
+    /// # Errors
+    /// As [`read_index`](Group::read_index) and [`wait_applied`](Group::wait_applied).
+    pub async fn apply_committed(&self) -> Result<(), Unavailable> {
+        let index = self.read_index().await?;
+        let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
+        self.wait_applied(index, Instant::now() + timeout).await
     }
 
     /// Whether this node is a member by an entry that no leader can truncate; if `as_voter`, one that is a voter or

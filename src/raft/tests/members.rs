@@ -476,3 +476,25 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
         cluster.stop().await;
     });
 }
+
+#[test]
+fn a_wiped_member_is_superseded_unless_it_is_leaving() {
+    Glommio::run(async {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader(|_| true).await;
+        let group = &leader.group;
+        let at = |id, old| Member { id, ..member(old) };
+        group.add_learner(member(4)).await.expect("added");
+        assert!(group.supersede(4, at(5, 9)).await.is_err());
+        let before = group.last_index();
+        group.supersede(4, at(5, 4)).await.expect("superseded");
+        until(|| (all(leader) == [1, 2, 3, 5]).then_some(())).await;
+        assert_eq!(group.last_index(), before + 1, "in one entry");
+
+        group.split(&[5], 8192).await.expect("split");
+        let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
+        assert_eq!(group.supersede(5, at(6, 4)).await, Err(leaving));
+        assert_eq!(all(leader), [1, 2, 3, 5]);
+        cluster.stop().await;
+    });
+}
