@@ -288,12 +288,13 @@ impl Group {
         metrics.borrow_watched().membership_config.clone()
     }
 
-    /// Waits until this node, as leader, has applied every committed entry.
+    /// Waits until this node, as leader, has applied every committed entry, before it decides on a change. The lease
+    /// is enough whatever the clocks do, because a deposed leader cannot commit that change.
     ///
     /// # Errors
-    /// As [`read_index`](Group::read_index) and [`wait_applied`](Group::wait_applied).
+    /// As [`read_lease`](Group::read_lease) and [`wait_applied`](Group::wait_applied).
     pub async fn apply_committed(&self) -> Result<(), Unavailable> {
-        let index = self.read_index().await?;
+        let index = self.read_lease().await?;
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         self.wait_applied(index, Instant::now() + timeout).await
     }
