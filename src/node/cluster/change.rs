@@ -48,7 +48,7 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
 
 /// Asks the node at an address who it is. One that belongs to another cluster stays there; one that was removed
 /// from this one comes back as what it was, with the log and the vote that it left.
-async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, Error> {
+pub(super) async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, Error> {
     let told = cluster.who_is_at(address).await;
     let told =
         told.ok_or_else(|| Error::new(format!("ERR no node is reachable at {}", address.peer())))?;

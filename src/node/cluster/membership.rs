@@ -257,6 +257,8 @@ pub struct Preference {
     pub is_learner: bool,
     /// It has joined before, and stays a voter or a learner.
     pub keeps_role: bool,
+    /// Its first join is unfinished, and it knows of no committed entry that lists it.
+    pub repeats_join: bool,
 }
 
 impl Preference {
@@ -266,6 +268,7 @@ impl Preference {
             keeps_role: !is_joining || Beginning::of(config) == Beginning::Alone,
             names_group: !config.join().is_empty(),
             is_learner: config.joins_as_learner(),
+            repeats_join: false,
         }
     }
 }
@@ -426,7 +429,11 @@ impl Cluster {
         // applied state it is as good as empty: the leader replaces whatever differs in its log.
         let is_empty = self.rpc.group.state().applied_index.is_none();
         let is_new = self.is_new || (is_empty && !self.preference.keeps_role);
-        let request = candidacy(&self.own, is_new, self.preference);
+        let preference = Preference {
+            repeats_join: !self.preference.keeps_role && !self.rpc.group.is_committed_member(false),
+            ..self.preference
+        };
+        let request = candidacy(&self.own, is_new, preference);
         if self.rpc.group.is_leader() {
             let answer = self.admit(self.own.clone(), false, self.preference).await;
             return rpc::done(&answer).is_some();
@@ -461,19 +468,35 @@ impl Cluster {
     /// Makes a node a member at its address, on the leader. Where a new one is at the address of another, that has
     /// lost its data, id and all: it goes.
     pub async fn admit(&self, node: Member, is_new: bool, preference: Preference) -> Bytes {
+        let is_unknown = self.rpc.group.is_leader() && !self.rpc.group.replicates_to(node.id);
         // A leader that has just restarted learns of the other groups by replaying its log.
-        if !self.rpc.group.replicates_to(node.id)
-            && self.rpc.group.is_leader()
-            && let Err(error) = self.rpc.group.apply_committed().await
-        {
+        if is_unknown && let Err(error) = self.rpc.group.apply_committed().await {
             return self.refusal(&error.into());
         }
         if let Some(address) = self.other_group_of(&node) {
             return rpc::not_leader(Some(&address.to_string()));
         }
-        match self.try_admit(node, is_new, preference).await {
+        // It has applied state, which must be a prefix of this group's log.
+        let is_repeating = is_unknown && preference.repeats_join && !is_new;
+        if is_repeating && let Err(why) = self.check_history(&node).await {
+            return rpc::text(&why);
+        }
+        match self
+            .try_admit(node, is_new || is_repeating, preference)
+            .await
+        {
             Ok(()) => rpc::ok(),
             Err(error) => self.refusal(&error),
+        }
+    }
+
+    /// Checks, as `RAFT ADDPEER` does, that a node with data has it from this group.
+    async fn check_history(&self, node: &Member) -> Result<(), String> {
+        let address: NodeAddress = node.address.parse()?;
+        match super::change::introduced(self, &address).await {
+            Ok(found) if found.id == node.id => Ok(()),
+            Ok(found) => Err(format!("ERR {address} is the address of node {}", found.id)),
+            Err(error) => Err(error.0.into_owned()),
         }
     }
 

@@ -3,7 +3,7 @@
 //! | first byte of a call | then | answer |
 //! |---|---|---|
 //! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
-//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group + 8 if it keeps its role, length of its zone u8, its zone, its address | 0 it is a member, or an error as in `rpc` |
+//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group + 8 if it keeps its role + 16 if it repeats an uncommitted join, length of its zone u8, its zone, its address | 0 it is a member, or an error as in `rpc` |
 //! | 17 admit as a learner | as for 4, which an older leader would take it for otherwise | 0 it is a member, or an error |
 //! | 80 to 89 | see `node/groups` | |
 //! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
@@ -102,6 +102,7 @@ const WITNESS: u8 = 2;
 const NAMES_GROUP: u8 = 4;
 /// A flag rather than `ADMIT_LEARNER`, which a leader of release 1286908 would refuse to a voter that has moved.
 const KEEPS_ROLE: u8 = 8;
+const REPEATS_JOIN: u8 = 16;
 
 /// The request of a node that asks to be admitted.
 pub fn candidacy(node: &Member, is_new: bool, preference: Preference) -> Bytes {
@@ -110,6 +111,7 @@ pub fn candidacy(node: &Member, is_new: bool, preference: Preference) -> Bytes {
         (node.is_witness, WITNESS),
         (preference.names_group, NAMES_GROUP),
         (preference.keeps_role, KEEPS_ROLE),
+        (preference.repeats_join, REPEATS_JOIN),
     ];
     let flags = flags.into_iter().filter(|(is_so, _)| *is_so);
     let mut request = BytesMut::new();
@@ -142,6 +144,7 @@ pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool, Preference)> {
         names_group: flags & NAMES_GROUP != 0,
         is_learner: request[0] == ADMIT_LEARNER,
         keeps_role: flags & KEEPS_ROLE != 0,
+        repeats_join: flags & REPEATS_JOIN != 0,
     };
     Some((node, flags & NEW != 0, preference))
 }

@@ -77,15 +77,22 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     await_voters(&cluster, 4);
 }
 
-#[test]
-fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
-    let mut cluster = Cluster::together(4, 1, &[]);
+/// A stopped cluster in which only the leader and node 3 have the entry that adds node 3. Returns it with the followers.
+fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
+    let mut cluster = Cluster::together(5, 1, &[]);
     // The leader accepts a change for one election timeout after it has lost its quorum.
     let peers = cluster.peers(3);
     let patient = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
     (0..3).for_each(|node| cluster.start(node, &patient));
     cluster.wait_for_all(3);
     let leader = cluster.leader();
+    if has_checkpoint {
+        cluster.await_some("a purged log", |cluster| {
+            cluster.ask(leader, &format!("SET filler {}", "x".repeat(1 << 20)))?;
+            cluster.ask(leader, "RAFT SNAPSHOT")?;
+            (cluster.number(leader, "raft_purged_index") > 0).then_some(())
+        });
+    }
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     followers.iter().for_each(|node| cluster.kill(*node));
     cluster.start(3, &["--join", &cluster.address(leader)]);
@@ -93,13 +100,41 @@ fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
         let is_listed = !cluster.field(3, "raft_learners").is_empty();
         (is_listed && cluster.number(3, "raft_synced_index") > 0).then_some(())
     });
+    assert_eq!(
+        cluster.number(3, "raft_snapshots_taken") > 0,
+        has_checkpoint
+    );
     cluster.kill(3);
     cluster.kill(leader);
+    (cluster, followers)
+}
 
-    followers.iter().for_each(|node| cluster.start(*node, &[]));
-    cluster.start(3, &["--join", &cluster.address(followers[0])]);
-    cluster.await_some("four voters", |cluster| {
-        let voters = cluster.field(followers[0], "raft_voters");
-        (voters.split(',').count() == 4).then_some(())
+#[test]
+fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
+    for has_checkpoint in [false, true] {
+        let (mut cluster, followers) = lose_join_entry(has_checkpoint);
+        followers.iter().for_each(|node| cluster.start(*node, &[]));
+        let member = followers[0];
+        cluster.start(3, &["--join", &cluster.address(member)]);
+        cluster.await_some("four voters", |cluster| {
+            let voters = cluster.field(member, "raft_voters");
+            (voters.split(',').count() == 4).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_lost_join_is_not_repeated_in_another_cluster() {
+    let (mut cluster, _) = lose_join_entry(true);
+    cluster.start(4, &[]);
+    cluster.start(3, &["--join", &cluster.address(4)]);
+    cluster.await_some("the refusal", |cluster| {
+        let is_refused = cluster.said(3).contains("belongs to another cluster");
+        is_refused.then_some(())
     });
+    assert_eq!(cluster.field(4, "raft_learners"), "");
+    assert_eq!(
+        cluster.field(4, "raft_voters"),
+        cluster.field(4, "raft_node_id")
+    );
 }
