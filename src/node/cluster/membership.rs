@@ -292,6 +292,9 @@ pub trait Partitioner {
 
     /// Whether the bootstrap has yet to divide the cluster.
     fn is_forming(&self) -> bool;
+
+    /// Whether there are groups that this node has yet to learn of, as after it installed a checkpoint.
+    fn lacks_groups(&self) -> bool;
 }
 
 impl Cluster {
@@ -532,6 +535,14 @@ impl Cluster {
             return Err(ChangeError::Invalid(format!(
                 "{0} has data but is not a member: if it was removed, add it again with RAFT ADDPEER {0}; \
                  otherwise join with an empty directory",
+                node.address
+            )));
+        }
+        // The node may have been a member of one of them.
+        let lacks_groups = self.partitioner().is_some_and(|one| one.lacks_groups());
+        if lacks_groups && known.or(before).is_none() {
+            return Err(ChangeError::Late(format!(
+                "the leader does not know all groups yet: if this persists, use RAFT ADDPEER {}",
                 node.address
             )));
         }

@@ -286,4 +286,10 @@ impl Partitioner for Groups {
     fn is_forming(&self) -> bool {
         self.catalog().planned_groups() > 1
     }
+
+    fn lacks_groups(&self) -> bool {
+        let map = self.cluster.map.borrow();
+        let has_split = self.catalog().slots().count() < crate::slot::SLOTS || !map.is_empty();
+        has_split && map.has_gap()
+    }
 }
