@@ -33,6 +33,7 @@ mod gossip;
 mod mirror;
 mod serve;
 mod split;
+mod unowned;
 mod upkeep;
 pub mod usage;
 mod walk;

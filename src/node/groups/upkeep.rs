@@ -7,15 +7,10 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
-use crate::command::partition::{DROP, DROPPED};
-use crate::error::Unavailable;
-use crate::limits::SPLIT_WAIT_MS;
 use crate::raft::{ChangeError, MemberState};
-use crate::resp::owned::Reply;
 use crate::rt;
 
 use super::Groups;
-use super::walk::Walk;
 
 impl Groups {
     /// About ten times a second, in a partitioned cluster.
@@ -47,42 +42,12 @@ impl Groups {
 
     /// Steps 1 and 2 for the split that has left this group's slots ending at `end`.
     async fn finish_split(&self, end: u16) -> Result<(), ChangeError> {
-        // The commands name `end`, and do nothing after a later split: a new leader's catalog may be outdated.
-        let (term, named) = (self.group().standing().term, end.to_string());
         for one in self.group().state().members {
             if one.leaves_for == Some(end) {
                 self.group().remove(one.member.id).await?;
             }
         }
-        let mut walk = Walk::new();
-        while let Some(slice) = walk.slice() {
-            self.check_term(term)?;
-            match self
-                .run(
-                    DROP,
-                    &[named.as_bytes(), slice.code().to_string().as_bytes()],
-                )
-                .await?
-            {
-                Reply::Int(keys) => walk.advance(keys as u64),
-                _ => return Err(ChangeError::Late("unexpected reply".into())),
-            }
-        }
-        self.run(DROPPED, &[named.as_bytes()]).await?;
-        let has_arrived = || !self.catalog.borrow().has_unowned_keys();
-        self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
-        tracing::info!(
-            "split complete: this group serves slots {}, and holds no other keys",
-            self.catalog().slots()
-        );
-        Ok(())
-    }
-
-    fn check_term(&self, term: u64) -> Result<(), ChangeError> {
-        match self.leads() && self.group().standing().term == term {
-            true => Ok(()),
-            false => Err(Unavailable::NoLeader.into()),
-        }
+        self.drop_unowned(end).await
     }
 
     /// Step 3.
