@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
+//! | `objections` | what speaks against a split, and what `FORCE` overrides |
 //! | `upkeep` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
 //! | `gossip` | keeps the map of the groups current |
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
@@ -31,6 +32,7 @@ mod forwarder;
 mod forwarder_tests;
 mod gossip;
 mod mirror;
+mod objections;
 mod serve;
 mod split;
 mod unowned;
