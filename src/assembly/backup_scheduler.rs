@@ -173,7 +173,8 @@ impl BackupScheduler {
     /// Makes a backup if one is due. Answers after how long to look again.
     fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
         let Job { plan, slots, .. } = job;
-        let location = Location::at(&plan.place)?.of_group(*slots);
+        let root = Location::at(&plan.place)?;
+        let location = root.of_group(*slots);
         let now_s = clock::now_ms() / 1000;
         let begun_s = now_s - now_s % plan.every_s;
         let next = Duration::from_secs(begun_s + plan.every_s - now_s);
@@ -200,7 +201,7 @@ impl BackupScheduler {
         (state.info.last_bytes, state.info.trouble) = (copied.bytes, None);
         drop(state);
         if plan.keep > 0 {
-            location.keep(plan.keep, &name)?;
+            root.prune(*slots, plan.keep, &name)?;
         }
         Ok(Duration::ZERO)
     }

@@ -7,6 +7,9 @@ use crate::rdb::{Damage, FileReader, Item};
 
 use super::file::Target;
 
+/// How an error of [`copy`] begins that is the target's, and not the server's.
+pub const WRITE_FAILED: &str = "write failed";
+
 /// What was written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Copied {
@@ -86,12 +89,12 @@ pub fn copy(
     let bytes = reader.position();
     let (_, mut passing) = reader.into_rest();
     if let Some(error) = passing.refused {
-        return Err(format!("write failed: {error}"));
+        return Err(format!("{WRITE_FAILED}: {error}"));
     }
     end.map_err(damaged)?;
     let last = (bytes - passing.passed) as usize;
     let finished = passing.pass(last).and_then(|()| passing.target.finish());
-    finished.map_err(|error| format!("write failed: {error}"))?;
+    finished.map_err(|error| format!("{WRITE_FAILED}: {error}"))?;
     Ok(Copied { keys, bytes })
 }
 

@@ -5,18 +5,24 @@
 //! FOLDER/slots-0-8191/quorate-DATE.rdb
 //! FOLDER/slots-8192-16383/quorate-DATE.rdb
 //! ```
-//! A split changes the names, so both sides make a backup at once, and neither prunes those from before it.
+//! A split changes the names, so both sides make a backup at once, and those from before it stay until both
+//! have enough newer ones.
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
+use crate::clock;
 use crate::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use crate::slot::SlotRange;
 
-use super::{Location, name};
+use super::file::PARTIAL;
+use super::{Location, is_backup, name};
 
 /// The auxiliary field with the slots of a group's snapshot. It is the first; a snapshot of all slots has none.
 pub const SLOTS_FIELD: &str = "quorate-slots";
+
+/// The auxiliary field of a partial export: one for each range of slots that was left out.
+pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
 const FOLDER_PREFIX: &str = "slots-";
 
@@ -44,26 +50,65 @@ pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
 pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| range.start);
-    let (mut missing, mut start) = (Vec::new(), 0);
-    for range in ranges {
-        if range.start < start {
-            let end = start.min(range.end);
-            return Err(SlotRange { end, ..range });
-        }
-        let end = range.start;
-        missing.push(SlotRange { start, end });
-        start = range.end;
+    let mut pairs = ranges.windows(2);
+    match pairs.find_map(|pair| common_slots(pair[0], pair[1])) {
+        Some(twice) => Err(twice),
+        None => Ok(slots_without(SlotRange::ALL, &ranges)),
     }
-    let end = SlotRange::ALL.end;
-    missing.push(SlotRange { start, end });
-    missing.retain(|range| range.count() > 0);
-    Ok(missing)
+}
+
+/// The parts of `slots` that are in none of the ranges, in slot order. The ranges may overlap.
+pub fn slots_without(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
+    let mut ranges = ranges.to_vec();
+    ranges.sort_by_key(|range| range.start);
+    let (mut left, mut start) = (Vec::new(), slots.start);
+    for range in ranges {
+        let end = range.start.min(slots.end);
+        left.push(SlotRange { start, end });
+        start = start.max(range.end);
+    }
+    left.push(SlotRange { start, ..slots });
+    left.retain(|range| range.count() > 0);
+    left
+}
+
+/// The slots that are in both ranges, if any.
+pub fn common_slots(one: SlotRange, other: SlotRange) -> Option<SlotRange> {
+    one.overlaps(other).then(|| SlotRange {
+        start: one.start.max(other.start),
+        end: one.end.min(other.end),
+    })
+}
+
+/// A file in the folder of the group with these slots.
+struct Listed {
+    name: String,
+    slots: SlotRange,
+}
+
+impl Listed {
+    /// Greater for a later one. Within one second, the smaller range is the later one.
+    fn age_order(&self) -> (&str, Reverse<usize>) {
+        (&self.name, Reverse(self.slots.count()))
+    }
+
+    /// Whether each of its slots is in `count` later backups.
+    fn is_superseded(&self, backups: &[Listed], count: usize) -> bool {
+        let later = backups.iter();
+        let later = later.filter(|one| one.age_order() > self.age_order());
+        let later: Vec<SlotRange> = later.map(|one| one.slots).collect();
+        // The number of backups that hold a slot falls only where one ends.
+        let ends = later.iter().map(|slots| slots.end);
+        ends.chain([self.slots.start])
+            .filter(|slot| self.slots.contains(*slot))
+            .all(|slot| later.iter().filter(|one| one.contains(slot)).count() >= count)
+    }
 }
 
 /// The backups that a restore takes from a location.
 pub struct Newest {
-    /// One for each group, in slot order.
-    pub paths: Vec<PathBuf>,
+    /// Files with the slots to take from them, in slot order.
+    pub parts: Vec<(PathBuf, SlotRange)>,
     /// Those that were skipped because they are dated in the future.
     pub future: Vec<PathBuf>,
 }
@@ -84,37 +129,85 @@ impl Location {
         }
     }
 
-    /// The newest backup of each group. One that shares slots with a newer one is from before a split, and is left
-    /// out, so slots may be missing. Those dated after `now_s` are skipped, unless their slots have no other.
+    /// The files of the groups, past and present, that have any of these slots.
+    fn files_with(&self, wanted: SlotRange) -> Result<Vec<Listed>, String> {
+        let top: Vec<String> = self.list()?.into_keys().collect();
+        let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
+        let mut files = Vec::new();
+        for slots in top.iter().filter_map(parse) {
+            if slots.overlaps(wanted) && slots != SlotRange::ALL {
+                let names = self.of_group(slots).list()?.into_keys();
+                files.extend(names.map(|name| Listed { name, slots }));
+            }
+        }
+        let slots = SlotRange::ALL;
+        files.extend(top.into_iter().map(|name| Listed { name, slots }));
+        Ok(files)
+    }
+
+    /// The newest backups. Those dated after `now_s` are skipped, unless their slots have no other.
+    ///
+    /// Each of the `wanted` slots comes from the newest backup that holds it. Without `wanted`, files are taken whole:
+    /// one that shares slots with a newer one is from before a split, and is left out. Either way slots may be missing.
     ///
     /// # Errors
     /// The location cannot be listed.
-    pub fn newest_of_each_group(&self, now_s: u64) -> Result<Newest, String> {
-        let names = self.list()?.into_keys();
-        let groups =
-            names.filter_map(|name| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok());
-        let mut all = Vec::new();
-        for slots in groups.chain([SlotRange::ALL]) {
-            let names = self.of_group(slots).backups()?;
-            all.extend(names.into_iter().map(|name| (name, slots)));
-        }
+    pub fn newest(&self, wanted: Option<SlotRange>, now_s: u64) -> Result<Newest, String> {
+        let mut all = self.files_with(wanted.unwrap_or_default())?;
+        all.retain(|one| is_backup(&one.name));
         let latest = name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
-        // Within one second, the smaller range is the later one.
-        all.sort_by_key(|(name, slots)| (*name > latest, Reverse(name.clone()), slots.count()));
-        let (mut chosen, mut future): (Vec<(String, SlotRange)>, _) = (Vec::new(), Vec::new());
-        for (name, slots) in all {
-            if !chosen.iter().any(|(_, newer)| newer.overlaps(slots)) {
-                chosen.push((name, slots));
-            } else if name > latest {
-                future.push((name, slots));
+        all.sort_by(|one, other| other.age_order().cmp(&one.age_order()));
+        all.sort_by_key(|one| one.name > latest);
+        let (mut parts, mut taken, mut future) = (Vec::new(), Vec::new(), Vec::new());
+        for Listed { name, slots } in all {
+            let offered = common_slots(slots, wanted.unwrap_or_default()).unwrap_or(slots);
+            let mut new = slots_without(offered, &taken);
+            new.retain(|part| wanted.is_some() || *part == slots);
+            let path = self.of_group(slots).path(&name);
+            parts.extend(new.iter().map(|part| (path.clone(), *part)));
+            if new.is_empty() && name > latest {
+                future.push(path);
+            }
+            taken.extend(new);
+        }
+        parts.sort_by_key(|(_, slots)| slots.start);
+        Ok(Newest { parts, future })
+    }
+
+    /// Applies the retention after the group with these slots has `made` a backup. Its own backups are pruned to
+    /// `count`. An older one of a former group that had any of its slots is removed once each of that backup's slots
+    /// is in `count` later ones. The backups of other groups stay.
+    ///
+    /// # Errors
+    /// The location cannot be listed, or a backup cannot be removed.
+    pub fn prune(&self, slots: SlotRange, count: usize, made: &str) -> Result<(), String> {
+        self.of_group(slots).keep(count, made)?;
+        let mut former = self.files_with(slots)?;
+        former.retain(|one| {
+            let name = one.name.strip_suffix(PARTIAL).unwrap_or(&one.name);
+            one.slots != slots && is_backup(name) && name <= made
+        });
+        let span = |one: SlotRange, other: SlotRange| SlotRange {
+            start: one.start.min(other.start),
+            end: one.end.max(other.end),
+        };
+        let Some(affected) = former.iter().map(|one| one.slots).reduce(span) else {
+            return Ok(());
+        };
+        let (mut backups, latest) = (self.files_with(affected)?, name(clock::now_ms() / 1000));
+        backups.retain(|one| is_backup(&one.name) && one.name <= latest);
+        former.retain(|one| one.is_superseded(&backups, count));
+        for Listed { name, slots } in former {
+            let location = self.of_group(slots);
+            location.remove(&name)?;
+            if let Location::Folder(folder) = location
+                && slots != SlotRange::ALL
+            {
+                // Fails unless that was its last file.
+                let _ = std::fs::remove_dir(folder);
             }
         }
-        chosen.sort_by_key(|(_, slots)| slots.start);
-        let path = |(name, slots): &(String, SlotRange)| self.of_group(*slots).path(name);
-        Ok(Newest {
-            paths: chosen.iter().map(path).collect(),
-            future: future.iter().map(path).collect(),
-        })
+        Ok(())
     }
 }
 
@@ -138,17 +231,22 @@ mod tests {
         }
     }
 
+    fn add(location: &Location, slots: &str, begun_s: u64) -> PathBuf {
+        let path = location.of_group(range(slots)).path(&name(begun_s));
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "").unwrap();
+        path
+    }
+
     #[test]
     fn a_backup_from_before_a_split_yields_to_a_newer_one() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
-        let add = |slots: &str, begun_s| {
-            let path = location.of_group(range(slots)).path(&name(begun_s));
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(&path, "").unwrap();
-            path
+        let add = |slots, begun_s| add(&location, slots, begun_s);
+        let newest = || {
+            let parts = location.newest(None, 30).unwrap().parts;
+            Vec::from_iter(parts.into_iter().map(|(path, _)| path))
         };
-        let newest = || location.newest_of_each_group(30).unwrap().paths;
         let future = vec![add("0-99", 1_000_000)];
         assert_eq!(newest(), future);
         let whole = vec![add("0-16383", 10)];
@@ -160,6 +258,60 @@ mod tests {
         // The cluster was restored as one group.
         let whole = vec![add("0-16383", 30)];
         assert_eq!(newest(), whole);
-        assert_eq!(location.newest_of_each_group(30).unwrap().future, future);
+        assert_eq!(location.newest(None, 30).unwrap().future, future);
+    }
+
+    #[test]
+    fn each_wanted_slot_comes_from_its_newest_backup() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::Folder(folder.path().into());
+        let files = [
+            ("0-16383", 10),
+            ("0-99", 20),
+            ("200-299", 20),
+            ("100-199", 9999),
+        ];
+        let [whole, _, middle, future] = files.map(|(slots, at_s)| add(&location, slots, at_s));
+        let newest = location.newest(Some(range("100-399")), 30).unwrap();
+        let parts = [
+            (&whole, "100-199"),
+            (&middle, "200-299"),
+            (&whole, "300-399"),
+        ];
+        assert_eq!(
+            newest.parts,
+            parts.map(|(path, slots)| (path.clone(), range(slots)))
+        );
+        assert_eq!(newest.future, [future]);
+    }
+
+    #[test]
+    fn a_backup_from_before_a_split_is_pruned_once_all_its_slots_have_enough_newer_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::Folder(folder.path().into());
+        let old = [("0-16383", 1), ("0-16383", 2), ("100-16383", 3)];
+        let old = old.map(|(slots, begun_s)| add(&location, slots, begun_s));
+        let future = add(&location, "200-16383", 99_000_000_000);
+        for (slots, begun_s, expected) in [
+            ("0-99", 4, [false, true, true]),
+            ("0-99", 5, [false, true, true]),
+            ("100-199", 6, [false, true, true]),
+            ("100-199", 7, [false, true, true]),
+            ("200-16383", 8, [false, false, true]),
+            ("200-16383", 9, [false, false, false]),
+        ] {
+            add(&location, slots, begun_s);
+            location.prune(range(slots), 2, &name(begun_s)).unwrap();
+            assert_eq!(
+                old.each_ref().map(|path| path.exists()),
+                expected,
+                "{begun_s}"
+            );
+        }
+        assert!(future.exists() && !old[2].parent().unwrap().exists());
+        // Another group's retention is its own.
+        location.prune(range("0-99"), 1, &name(5)).unwrap();
+        let count = |slots| location.of_group(range(slots)).backups().unwrap().len();
+        assert_eq!(["0-99", "100-199"].map(count), [1, 2]);
     }
 }

@@ -14,6 +14,7 @@
 //! Invariants
 //! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
 //! - Only older backups are removed, and the remains of attempts that failed before them.
+//! - A backup is removed only when each of its slots is in as many newer backups as are to be kept.
 //! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
 //! - Every call blocks, so nothing here runs on a serving core.
 //!
@@ -40,9 +41,12 @@ use crate::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use bucket::Bucket;
 use file::{BUSY, LocalFile, PARTIAL};
 
-pub use copy::{Copied, copy};
+pub use copy::{Copied, WRITE_FAILED, copy};
 pub use file::{Access, Target};
-pub use groups::{Newest, SLOTS_FIELD, missing_slots, parse_slots};
+pub use groups::{
+    MISSING_SLOTS_FIELD, Newest, SLOTS_FIELD, common_slots, missing_slots, parse_slots,
+    slots_without,
+};
 pub use metadata::Metadata;
 pub use output::Output;
 
@@ -268,7 +272,7 @@ impl Location {
     ///
     /// # Errors
     /// One cannot be removed.
-    pub fn keep(&self, count: usize, made: &str) -> Result<(), String> {
+    fn keep(&self, count: usize, made: &str) -> Result<(), String> {
         let mut backups = self.backups()?;
         backups.retain(|name| name.as_str() <= made);
         let (gone, kept) = backups.split_at(backups.len().saturating_sub(count));
@@ -280,13 +284,21 @@ impl Location {
         };
         let files = self.list()?;
         let left_over = files.keys().filter(is_left_over);
-        gone.iter()
-            .chain(left_over)
-            .try_for_each(|name| match self {
-                Location::Folder(folder) => fs::remove_file(folder.join(name))
-                    .map_err(|error| format!("{}: {error}", folder.join(name).display())),
-                Location::Bucket(bucket, folder) => bucket.remove(folder, name),
-            })
+        let mut gone = gone.iter().chain(left_over);
+        gone.try_for_each(|name| self.remove(name))
+    }
+
+    /// Another node that shares the location may have been first.
+    fn remove(&self, name: &str) -> Result<(), String> {
+        match self {
+            Location::Folder(folder) => match fs::remove_file(folder.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    Err(format!("{}: {error}", folder.join(name).display()))
+                }
+                _ => Ok(()),
+            },
+            Location::Bucket(bucket, folder) => bucket.remove(folder, name),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-use crate::backup_store::{Location, Metadata};
+use crate::backup_store::{Location, Metadata, WRITE_FAILED};
 use crate::catalog::{Catalog, version_of_setting};
 use crate::rdb::AUX_VERSION;
 use crate::resp_client::Info;
@@ -12,7 +12,7 @@ use super::export::copy;
 use super::options::{option, with_server, word};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
-use super::snapshot::Source;
+use super::snapshot::{NO_GROUP, Source, leave_out};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -24,7 +24,7 @@ settings. Only its owner may read the file. `quorate verify` checks it, `quorate
 directory from it, and Redis loads it too. The user needs +sync +replconf +info +acl|list +config|get.
 
 Of a partitioned cluster, each group's file goes into the subfolder slots-FIRST-LAST. That also needs
-+cluster|slots.
++cluster|slots. With --allow-partial, a group that is down is left out, and keeps its older backups.
 
 For scheduled backups, set backup-dir on a node.",
     define,
@@ -37,7 +37,7 @@ const ACL_SINCE: u32 = 6;
 fn define(command: Command) -> Command {
     let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
                   (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
-    let keep = "Remove older backups, so that N remain of each group; not after one that ends with status 3";
+    let keep = "Remove older backups, so that N remain of each slot; not after one that ends with status 3";
     with_server(command.args([
         word("FOLDER", folder),
         option("--from", "SERVER", "The server to back up").required(true),
@@ -54,19 +54,33 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let location = Location::at(&arguments.words[0])?;
     let mut omissions = Omissions::default();
     let mut written = Vec::new();
-    for mut source in Source::connect_all(&arguments.endpoint(from)?, &mut omissions)? {
-        let location = location.of_group(source.group.slots);
-        let name = write(&mut source, &location, &mut omissions);
-        written.push((location, name.map_err(|why| source.group.explain(why))?));
+    let from = arguments.endpoint(from)?;
+    for mut source in Source::connect_all(&from, arguments, &mut omissions)? {
+        let slots = source.group.slots;
+        match write(&mut source, &location.of_group(slots), &mut omissions) {
+            Ok(name) => written.push((slots, name, source.may_lag)),
+            Err(Fault::Source(why)) => leave_out(slots, why, arguments, &mut omissions)?,
+            Err(Fault::Target(why)) => return Err(source.group.explain(why).into()),
+        }
     }
     // An incomplete backup displaces no older one, unless the user accepts it.
     omissions.conclude(arguments)?;
-    if let Some(keep) = keep {
-        for (location, name) in written {
-            location.keep(keep as usize, &name)?;
+    if written.is_empty() {
+        return Err(NO_GROUP.into());
+    }
+    for (slots, name, may_lag) in written {
+        // The copy of a node without a quorum may be older than the backups that it would displace.
+        if let Some(keep) = keep.filter(|_| !may_lag) {
+            location.prune(slots, keep as usize, &name)?;
         }
     }
     Ok(())
+}
+
+/// The side on which a backup failed, and why. Only the source's failure can be accepted.
+enum Fault {
+    Source(String),
+    Target(String),
 }
 
 /// Writes the backup of one group, and returns its name.
@@ -74,15 +88,21 @@ fn write(
     source: &mut Source,
     location: &Location,
     omissions: &mut Omissions,
-) -> Result<String, String> {
-    let metadata = metadata(source, omissions)?;
-    let (name, mut target) = location.begin_backup()?;
+) -> Result<String, Fault> {
+    let metadata = metadata(source, omissions).map_err(Fault::Source)?;
+    let (name, mut target) = location.begin_backup().map_err(Fault::Target)?;
     let path = location.path(&name);
-    let named = |why: String| format!("{}: {why}", path.display());
-    if source.sync(source.may_need_valkey_dialect())? >= AUX_VERSION {
+    let version = source.sync(source.may_need_valkey_dialect());
+    if version.map_err(Fault::Source)? >= AUX_VERSION {
         target = metadata.annotate(target);
     }
-    let copied = copy(source, target, omissions).map_err(named)?;
+    let copied = copy(source, target, omissions).map_err(|why| {
+        let named = format!("{}: {why}", path.display());
+        match why.starts_with(WRITE_FAILED) {
+            true => Fault::Target(named),
+            false => Fault::Source(named),
+        }
+    })?;
     let users = metadata.users.len();
     outln!("{}: {} keys, {users} users", path.display(), copied.keys);
     Ok(name)

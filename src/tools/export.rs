@@ -7,10 +7,13 @@ use std::io::Write;
 
 use clap::Command;
 
-use crate::backup_store::{self, Copied, Output, SLOTS_FIELD, Target};
+use crate::backup_store::{
+    self, Copied, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, Target, slots_without,
+};
 use crate::limits::RDB_PART_BYTES;
 use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
 use crate::resp_client::RespClient;
+use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
 use super::json::JsonWriter;
@@ -18,7 +21,7 @@ use super::options::{Choices, option, with_server, word};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
 use super::progress::Progress;
-use super::snapshot::{Product, Source};
+use super::snapshot::{NO_GROUP, Product, Source, leave_out};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -26,7 +29,8 @@ pub const TOOL: Tool = Tool {
     summary: "Write a server's data as an RDB file or as JSON lines",
     details: "\
 Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.
-The groups of a partitioned cluster are read one after the other, into one file.",
+The groups of a partitioned cluster are read one after the other, into one file. With --allow-partial, a
+group that is down is left out, and the file records its slots as missing.",
     define,
     run: Run::Parsed(run),
 };
@@ -60,21 +64,40 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = format(arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
-    let mut sources = Source::connect_all(&from, &mut omissions)?;
-    let (is_partitioned, source) = (sources.len() > 1, &mut sources[0]);
-    // Without the announcement a Valkey writes the dialect that Redis loads too.
-    let version = source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect())?;
+    let mut sources = Source::connect_all(&from, arguments, &mut omissions)?;
+    let version = loop {
+        let Some(source) = sources.first_mut() else {
+            omissions.print();
+            return Err(NO_GROUP.into());
+        };
+        // Without the announcement a Valkey writes the dialect that Redis loads too.
+        match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
+            Ok(version) => break version,
+            Err(why) => leave_out(
+                sources.remove(0).group.slots,
+                why,
+                arguments,
+                &mut omissions,
+            )?,
+        }
+    };
+    let source = &mut sources[0];
+    let is_partitioned = source.group.slots != SlotRange::ALL;
     // Our own header does not bound the types in the file.
     let loads_as_it_is =
         |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
     let exported = match format {
-        Format::Jsonl => write_jsonl(&mut sources, target, &mut omissions),
+        Format::Jsonl => write_jsonl(&mut sources, target, arguments, &mut omissions),
         Format::Rdb(Some(receiver)) if !loads_as_it_is(receiver) => {
-            convert(&mut sources, receiver, target, &mut omissions)
+            convert(&mut sources, receiver, target, arguments, &mut omissions)
         }
-        Format::Rdb(None) if is_partitioned => {
-            convert(&mut sources, Receiver::Lossless, target, &mut omissions)
-        }
+        Format::Rdb(None) if is_partitioned => convert(
+            &mut sources,
+            Receiver::Lossless,
+            target,
+            arguments,
+            &mut omissions,
+        ),
         Format::Rdb(_) => copy(source, target, &mut omissions),
     };
     let exported = exported.map_err(|why| format!("{path}: {why}"))?;
@@ -123,12 +146,14 @@ fn convert(
     sources: &mut [Source],
     receiver: Receiver,
     target: Box<dyn Target>,
+    arguments: &Arguments,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
     let mut converter = None;
     rewrite(
         sources,
         target,
+        arguments,
         omissions,
         |item, dialect, out, omissions| {
             let open = converter.get_or_insert_with(|| Converter::new(receiver, dialect));
@@ -157,36 +182,46 @@ fn first_line(code: &[u8]) -> String {
 fn write_jsonl(
     sources: &mut [Source],
     target: Box<dyn Target>,
+    arguments: &Arguments,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
     let mut writer = JsonWriter::default();
-    rewrite(sources, target, omissions, |item, dialect, out, _| {
-        writer.write(item, dialect, out)
-    })
+    rewrite(
+        sources,
+        target,
+        arguments,
+        omissions,
+        |item, dialect, out, _| writer.write(item, dialect, out),
+    )
 }
 
 /// Writes what `encode` appends for each item of the snapshots, as if they were one, [`Item::End`] included. The first
-/// has been requested. Values that the reader cannot decode, such as those of modules, are omissions.
+/// has been requested. Values that the reader cannot decode, such as those of modules, are omissions. Slots that no
+/// snapshot has are named in the file.
 fn rewrite(
     sources: &mut [Source],
     mut target: Box<dyn Target>,
+    arguments: &Arguments,
     omissions: &mut Omissions,
     mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
 ) -> Result<Copied, String> {
     let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
     let mut progress = Progress::begin("exporting", 0);
-    let (mut out, mut written, last) = (Vec::new(), Copied::default(), sources.len() - 1);
+    let (mut out, mut written) = (Vec::new(), Copied::default());
+    let (mut held, mut dialect) = (Vec::new(), Dialect::Redis);
     for (index, source) in sources.iter_mut().enumerate() {
-        if index > 0 {
-            source
-                .sync(false)
-                .map_err(|why| source.group.explain(why))?;
+        if index > 0
+            && let Err(why) = source.sync(false)
+        {
+            leave_out(source.group.slots, why, arguments, omissions)?;
+            continue;
         }
+        held.push(source.group.slots);
         let damaged = |damage| source.group.explain(damaged(damage));
         let mut reader: FileReader<&mut RespClient> =
             FileReader::new(&mut source.link.remote).map_err(damaged)?;
-        let dialect = reader.dialect();
+        dialect = reader.dialect();
         loop {
             let item = reader.next_item().map_err(damaged)?;
             source.product.check(&item, omissions);
@@ -198,21 +233,26 @@ fn rewrite(
                 Item::About(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
                 // The other groups have copies of the first group's functions.
                 Item::About(..) | Item::Library(_) if index > 0 => continue,
-                Item::End if index < last => break,
+                Item::End => break,
                 _ => {}
             }
             encode(&item, dialect, &mut out, omissions)?;
-            if item == Item::End || out.len() >= RDB_PART_BYTES {
+            if out.len() >= RDB_PART_BYTES {
                 target.write_all(&out).map_err(unwritable)?;
                 written.bytes += out.len() as u64;
                 out.clear();
             }
-            if item == Item::End {
-                break;
-            }
             progress.tell(written.keys, written.bytes);
         }
     }
+    for slots in slots_without(SlotRange::ALL, &held) {
+        let slots = slots.to_string();
+        let missing = Item::About(MISSING_SLOTS_FIELD.as_bytes(), slots.as_bytes());
+        encode(&missing, dialect, &mut out, omissions)?;
+    }
+    encode(&Item::End, dialect, &mut out, omissions)?;
+    target.write_all(&out).map_err(unwritable)?;
+    written.bytes += out.len() as u64;
     target.finish().map_err(unwritable)?;
     progress.end(written.keys, written.bytes);
     Ok(written)

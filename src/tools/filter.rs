@@ -1,6 +1,7 @@
-//! `--db` and `--match`: which keys an import takes. It touches no others.
+//! `--db`, `--match` and `--slots`: which keys an import takes. It touches no others.
 
 use crate::glob::Pattern;
+use crate::slot::{SlotRange, slot_of};
 
 use super::arguments::Arguments;
 
@@ -8,6 +9,8 @@ pub struct Filter {
     /// Empty for all.
     databases: Vec<u64>,
     pattern: Option<(String, Pattern)>,
+    /// Those that are taken from the current file.
+    pub slots: SlotRange,
 }
 
 impl Filter {
@@ -28,6 +31,7 @@ impl Filter {
         };
         Ok(Filter {
             databases: databases?,
+            slots: SlotRange::ALL,
             pattern: arguments.value("--match").map(prepared).transpose()?,
         })
     }
@@ -37,6 +41,7 @@ impl Filter {
         self.databases.push(db);
     }
 
+    /// Whether neither `--db` nor `--match` was given.
     pub fn wants_all(&self) -> bool {
         self.databases.is_empty() && self.pattern.is_none()
     }
@@ -56,6 +61,7 @@ impl Filter {
     pub fn wants(&self, db: u64, key: &[u8]) -> Result<bool, String> {
         match &self.pattern {
             _ if !self.wants_database(db) => Ok(false),
+            _ if self.slots != SlotRange::ALL && !self.slots.contains(slot_of(key)) => Ok(false),
             None => Ok(true),
             Some((_, pattern)) => pattern
                 .matches(key)

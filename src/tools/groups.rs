@@ -1,10 +1,11 @@
 //! Finds the groups of a partitioned cluster. A cluster of one group, or any other server, is one group with all slots.
 
-use crate::backup_store::{missing_slots, parse_slots};
+use crate::backup_store::{MISSING_SLOTS_FIELD, missing_slots, parse_slots};
 use crate::resp_client::{Endpoint, Info};
 use crate::slot::SlotRange;
 
 use super::link::Link;
+use super::outcome::Omissions;
 
 /// How a message ends when a group has other slots than the tool was told.
 pub const CHANGED: &str =
@@ -30,6 +31,18 @@ impl Group {
     /// # Errors
     /// It refuses, or does not know a group for every slot.
     pub fn list(link: &mut Link) -> Result<Vec<Group>, String> {
+        let (groups, missing) = Group::list_known(link)?;
+        match missing.first() {
+            None => Ok(groups),
+            Some(slots) => Err(unknown_owner(&link.endpoint, *slots)),
+        }
+    }
+
+    /// As [`Group::list`], and the slots for which the node knows no group.
+    ///
+    /// # Errors
+    /// It refuses, or names two groups for a slot.
+    pub fn list_known(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
         let seed = link.endpoint.clone();
         let ranges = link.slot_ranges(&seed)?.into_iter();
         let groups = ranges.map(|(first, last, host, port)| Group {
@@ -45,12 +58,8 @@ impl Group {
         });
         let groups: Vec<Group> = groups.collect();
         let ranges: Vec<SlotRange> = groups.iter().map(|group| group.slots).collect();
-        match missing_slots(&ranges).as_deref() {
-            Ok([]) => Ok(groups),
-            Ok([slots, ..]) | Err(slots) => Err(format!(
-                "{seed} does not know which group serves slots {slots}: {CHANGED}"
-            )),
-        }
+        let missing = missing_slots(&ranges).map_err(|twice| unknown_owner(&seed, twice))?;
+        Ok((groups, missing))
     }
 
     /// The groups to which an import writes.
@@ -96,6 +105,19 @@ impl Group {
             true => why,
             false => format!("the group of slots {}: {why}", self.slots),
         }
+    }
+}
+
+/// The error for slots that a node's map gives to no group, or to two.
+pub fn unknown_owner(node: &Endpoint, slots: SlotRange) -> String {
+    format!("{node} does not know which group serves slots {slots}: {CHANGED}")
+}
+
+/// Records the slots that a partial export lacks, if this auxiliary field names them.
+pub fn note_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions) {
+    if name == MISSING_SLOTS_FIELD.as_bytes() {
+        let reason = "range of slots that this partial export lacks";
+        omissions.add(reason, || format!("slots {}", value.escape_ascii()));
     }
 }
 

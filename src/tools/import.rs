@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Command;
 
-use crate::backup_store::Metadata;
+use crate::backup_store::{Metadata, SLOTS_FIELD};
 use crate::config::Durability;
 use crate::embed::Node;
 use crate::rdb::{Entry, Item, LeftOut};
@@ -17,6 +17,7 @@ use crate::slot::SlotRange;
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;
 use super::filter::Filter;
+use super::groups::note_missing_slots;
 use super::input::{Input, open_all};
 use super::loader::Loader;
 use super::options::{flag, option, with_two_servers, word};
@@ -76,10 +77,18 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let open = || {
         let (source, filter) = Source::open(arguments, path)?;
         mention_users(source.aux());
-        if let Some(slots) = source.slots().iter().find(|one| **one != SlotRange::ALL) {
+        let mut fields = source.aux().iter();
+        if let Some((_, slots)) = fields.find(|(name, _)| name == SLOTS_FIELD.as_bytes()) {
+            let slots = slots.escape_ascii();
             errln!("this file is one group of a partitioned cluster: it has slots {slots} only");
         }
         Ok((source, filter))
+    };
+    let note_missing = |_: &Endpoint, aux: &AuxFields, omissions: &mut Omissions| {
+        for (name, value) in aux {
+            note_missing_slots(name, value, omissions);
+        }
+        Ok(())
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (Some(to), None) => {
@@ -87,11 +96,11 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let (mut source, filter) = open()?;
             let bookmark = source.bookmark(arguments, &target);
             let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
-            source
-                .load(arguments, loader, bookmark)?
-                .conclude(arguments)
+            let mut omissions = source.load(arguments, loader, bookmark)?;
+            note_missing(&target, source.aux(), &mut omissions)?;
+            omissions.conclude(arguments)
         }
-        (None, Some(directory)) => into_directory(arguments, &open, directory, &|_, _, _| Ok(())),
+        (None, Some(directory)) => into_directory(arguments, &open, directory, &note_missing),
         _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
@@ -195,17 +204,24 @@ impl Source {
         if is_address {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
-        Ok((Source::of_files(arguments, &[path.into()])?, filter))
+        let whole = [(path.into(), SlotRange::ALL)];
+        Ok((Source::of_files(arguments, &whole)?, filter))
     }
 
-    /// Reads files to their ends.
+    /// Reads files to their ends. Each comes with the slots to take from it.
     ///
     /// # Errors
     /// One is missing, damaged or truncated.
-    pub fn of_files(arguments: &Arguments, paths: &[PathBuf]) -> Result<Source, String> {
+    pub fn of_files(
+        arguments: &Arguments,
+        parts: &[(PathBuf, SlotRange)],
+    ) -> Result<Source, String> {
         let mut inputs = Vec::new();
-        for path in paths {
-            inputs.extend(open_all(path)?);
+        for (path, slots) in parts {
+            for mut input in open_all(path)? {
+                input.slots = *slots;
+                inputs.push(input);
+            }
         }
         let survey = Survey::of(&inputs)?;
         match &survey.truncation {
@@ -223,8 +239,8 @@ impl Source {
         }
     }
 
-    /// The slots of each file.
-    pub fn slots(&self) -> &[SlotRange] {
+    /// The slots that are loaded from each file.
+    pub fn slots(&self) -> &[Vec<SlotRange>] {
         match self {
             Source::Files(_, survey) => &survey.slots,
             Source::Live(_) => &[],
@@ -299,6 +315,7 @@ fn load_files(
     let (mut pieces, mut before, mut confirmed) = (0u64, 0, 0);
     for (file, input) in inputs.iter().enumerate() {
         replay.begin_file();
+        loader.filter.slots = input.slots;
         before += each_piece(input, &mut |piece, at| {
             pieces += u64::from(piece.is_counted());
             progress.tell(pieces, before + at);

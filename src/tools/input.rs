@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::MultiGzDecoder;
 
 use crate::backup_store;
+use crate::slot::SlotRange;
 
 use super::manifest;
 
@@ -28,6 +29,8 @@ pub struct Input {
     is_copy: bool,
     /// Only an AOF that a manifest names is valid without content.
     pub may_be_empty: bool,
+    /// Keys of other slots are not loaded.
+    pub slots: SlotRange,
 }
 
 impl fmt::Display for Input {
@@ -63,6 +66,7 @@ impl Input {
             local: None,
             is_copy: false,
             may_be_empty: false,
+            slots: SlotRange::ALL,
         };
         if !backup_store::is_remote(path) {
             input

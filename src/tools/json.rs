@@ -1,5 +1,6 @@
 //! Keys as lines of JSON. `json_read.rs` reads them back without loss; `docs/migration.md` has the format.
 
+use crate::backup_store::MISSING_SLOTS_FIELD;
 use crate::rdb::{Dialect, Entry, Item, read_value};
 use crate::resp::format_double;
 use crate::value::{EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef};
@@ -16,6 +17,7 @@ pub struct JsonWriter {
     /// Whether the last line still lacks its closing brace.
     is_open: bool,
     libraries: Vec<Vec<u8>>,
+    missing_slots: Vec<Vec<u8>>,
 }
 
 impl JsonWriter {
@@ -38,6 +40,9 @@ impl JsonWriter {
                 }
             }
             Item::Library(code) => self.libraries.push(code.to_vec()),
+            Item::About(name, slots) if *name == MISSING_SLOTS_FIELD.as_bytes() => {
+                self.missing_slots.push(slots.to_vec())
+            }
             Item::End => {
                 if !self.is_open {
                     put(out, &format!("{{\"format\":{FORMAT}"));
@@ -46,6 +51,12 @@ impl JsonWriter {
                 each(*b"[]", self.libraries.iter(), out, |code, out| {
                     text(code, out)
                 });
+                if !self.missing_slots.is_empty() {
+                    put(out, ",\"missing_slots\":");
+                    each(*b"[]", self.missing_slots.iter(), out, |slots, out| {
+                        text(slots, out)
+                    });
+                }
                 put(out, "}}\n");
             }
             Item::About(..) | Item::LeftOut(_) => {}

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 
 use serde_json::Value as Json;
 
+use crate::backup_store::MISSING_SLOTS_FIELD;
 use crate::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::rdb::{Dialect, Entry, Form, Item, write_value};
 use crate::resp::parse_double;
@@ -93,6 +94,12 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
                 list(&end["functions"], bytes_of).ok_or_else(|| invalid(&"invalid \"end\""))?;
             for code in libraries {
                 each(Piece::Item(Item::Library(&code), Dialect::Redis), at)?;
+            }
+            let missing = optional(&end["missing_slots"], |all| list(all, bytes_of));
+            let missing = missing.ok_or_else(|| invalid(&"invalid \"end\""))?;
+            for slots in missing.unwrap_or_default() {
+                let field = Item::About(MISSING_SLOTS_FIELD.as_bytes(), &slots);
+                each(Piece::Item(field, Dialect::Redis), at)?;
             }
             awaits_end = !bytes.ends_with(b"\n");
         }

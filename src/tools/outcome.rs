@@ -91,16 +91,21 @@ impl Omissions {
     }
 
     /// Names the omissions on standard error.
-    ///
-    /// # Errors
-    /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
-    pub fn conclude(&self, arguments: &Arguments) -> Result<(), Failure> {
+    pub fn print(&self) {
         for (reason, (count, examples)) in &self.reasons {
             errln!("left out: {count} x {reason}");
             for example in examples {
                 errln!("  {example}");
             }
         }
+    }
+
+    /// Prints the omissions, and gives the tool's outcome.
+    ///
+    /// # Errors
+    /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
+    pub fn conclude(&self, arguments: &Arguments) -> Result<(), Failure> {
+        self.print();
         let total: u64 = self.reasons.values().map(|(count, _)| count).sum();
         match total == 0 || arguments.has(ALLOW_PARTIAL) {
             true => Ok(()),

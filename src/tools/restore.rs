@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Command;
 
-use crate::backup_store::{Location, Metadata, missing_slots};
+use crate::backup_store::{Location, Metadata, missing_slots, parse_slots, slots_without};
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::limits::DATABASES;
@@ -29,7 +29,8 @@ pub const TOOL: Tool = Tool {
 Loads a backup, with its users and cluster-wide settings. With --dir it creates a data directory: start a node
 on it; others join that node. With --to it fills a running cluster that has no keys, with any number of groups.
 
-The backup of a partitioned cluster is a file for each group. Together they must hold every slot exactly once.",
+The backup of a partitioned cluster is a file for each group. Together they must hold every slot exactly once.
+With --slots, only the keys of those slots are restored, each from the newest backup in the folder that holds it.",
     define,
     run: Run::Parsed(run),
 };
@@ -46,17 +47,30 @@ fn define(command: Command) -> Command {
         word("BACKUP", backup).num_args(1..),
         option("--dir", "DIRECTORY", "The new data directory"),
         option("--to", "SERVER", "A node of the empty cluster"),
+        option(
+            "--slots",
+            "FIRST-LAST",
+            "Only the keys of these slots; needs --dir",
+        ),
     ]))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let wanted = wanted_slots(arguments)?;
     let open = || {
-        let mut paths = Vec::new();
+        let mut parts = Vec::new();
         for word in &arguments.words {
-            paths.extend(locate(word)?);
+            parts.extend(locate(word, wanted)?);
         }
-        let source = Source::of_files(arguments, &paths)?;
-        check_coverage(source.slots(), paths.len(), arguments)?;
+        let source = Source::of_files(arguments, &parts)?;
+        // The files of a multi-part AOF are one backup.
+        let files = if parts.len() == 1 {
+            1
+        } else {
+            source.slots().len()
+        };
+        let held = source.slots()[..files].concat();
+        check_coverage(&held, wanted.unwrap_or_default(), arguments)?;
         Ok((source, Filter::of(arguments)?))
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
@@ -76,18 +90,36 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-/// Checks that the files of these many backups hold every slot once.
+fn wanted_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
+    let Some(text) = arguments.value("--slots") else {
+        return Ok(None);
+    };
+    if arguments.values("--slots").count() > 1 {
+        return Err("--slots can be given only once".into());
+    }
+    if arguments.has("--to") {
+        return Err("--slots needs --dir: --to restores a whole cluster".into());
+    }
+    let slots = parse_slots(text.as_bytes());
+    let expected = |why| format!("--slots: {why}: expected FIRST-LAST, from 0 to 16383");
+    slots.map(Some).map_err(expected)
+}
+
+/// Checks that the ranges `held` by the backups have every `wanted` slot once.
 fn check_coverage(
-    slots: &[SlotRange],
-    backups: usize,
+    held: &[SlotRange],
+    wanted: SlotRange,
     arguments: &Arguments,
 ) -> Result<(), String> {
-    // The files of a multi-part AOF are one backup.
-    let slots = if backups == 1 { &slots[..1] } else { slots };
-    let missing = missing_slots(slots).map_err(|twice| {
+    missing_slots(held).map_err(|twice| {
         format!("two of the backups hold slots {twice}: name one for each group, all from the same side of a split")
     })?;
-    for slots in missing {
+    if held.is_empty() {
+        return Err(format!(
+            "no backup holds slots {wanted}; nothing was restored"
+        ));
+    }
+    for slots in slots_without(wanted, held) {
         if !arguments.has(ALLOW_PARTIAL) {
             return Err(format!(
                 "no backup holds slots {slots}; nothing was restored. Name a file for each group, or one from \
@@ -115,29 +147,35 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
     pipeline.check_groups()
 }
 
-/// The file itself, or the newest backup of each group in a folder.
-fn locate(word: &str) -> Result<Vec<PathBuf>, String> {
+/// The file itself, or the newest backups in a folder, with the slots to take from each.
+fn locate(word: &str, wanted: Option<SlotRange>) -> Result<Vec<(PathBuf, SlotRange)>, String> {
     let is_file = match Path::new(word).metadata() {
         Ok(found) => !found.is_dir(),
         Err(_) => FILE_ENDINGS.iter().any(|ending| word.ends_with(ending)),
     };
     if is_file || word == "-" {
-        return Ok(vec![word.into()]);
+        return Ok(vec![(word.into(), wanted.unwrap_or_default())]);
     }
     let location = Location::at(word)?;
-    let newest = location.newest_of_each_group(clock::now_ms() / 1000)?;
-    if newest.paths.is_empty() {
-        return Err(format!("{word}: no backup found"));
+    let newest = location.newest(wanted, clock::now_ms() / 1000)?;
+    if newest.parts.is_empty() {
+        let of = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
+        return Err(format!("{word}: no backup{of} found"));
     }
     for path in &newest.future {
         let path = path.display();
         errln!("skipping {path}: it is dated in the future; name the file to restore it");
     }
-    for path in &newest.paths {
+    for (path, slots) in &newest.parts {
         let name = path.strip_prefix(location.path("")).unwrap_or(path);
-        outln!("restoring {}", name.display());
+        match wanted {
+            Some(_) => outln!("restoring slots {slots} from {}", name.display()),
+            None => outln!("restoring {}", name.display()),
+        }
     }
-    Ok(newest.paths)
+    // A file says itself which slots it holds, whatever its folder is called.
+    let part = |(path, slots)| (path, wanted.map_or(SlotRange::ALL, |_| slots));
+    Ok(newest.parts.into_iter().map(part).collect())
 }
 
 fn apply_metadata(

@@ -12,12 +12,19 @@ use crate::resp_client::{Endpoint, Info, Reply, synchronize};
 use crate::session::EVENTUAL_DATABASES_QUERY;
 use crate::slot::SlotRange;
 
-use super::groups::Group;
+use super::arguments::Arguments;
+use super::groups::{Group, unknown_owner};
 use super::link::{Link, other_masters};
-use super::outcome::Omissions;
+use super::outcome::{ALLOW_PARTIAL, Omissions};
 
 /// How long the server may be silent. An older release sends nothing while it writes its checkpoint.
 const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long a group's node may be silent before it is asked for its snapshot. One without a quorum answers after 5 s.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The error of a tool that has left out every group.
+pub const NO_GROUP: &str = "no group could be read";
 
 /// The newest Valkey whose files are read.
 const VALKEY_RELEASE: &str = "9.2.0";
@@ -54,11 +61,36 @@ impl Product {
     }
 }
 
+/// Records a group that cannot be read, if the user accepts that.
+///
+/// # Errors
+/// `why`, if not, or if it is the only group.
+pub fn leave_out(
+    slots: SlotRange,
+    why: String,
+    arguments: &Arguments,
+    omissions: &mut Omissions,
+) -> Result<(), String> {
+    if slots == SlotRange::ALL {
+        return Err(why);
+    }
+    if !arguments.has(ALLOW_PARTIAL) {
+        return Err(format!(
+            "the group of slots {slots}: {why}; {ALLOW_PARTIAL} saves the other groups"
+        ));
+    }
+    // A reason for each, so that all are named.
+    omissions.add(&format!("the group of slots {slots}"), || why);
+    Ok(())
+}
+
 /// A connection to the server whose data is copied.
 pub struct Source {
     pub link: Link,
     pub product: Product,
     pub group: Group,
+    /// It could not confirm that it has every acknowledged write.
+    pub may_lag: bool,
     /// `None` if `INFO` was refused.
     info: Option<Info>,
 }
@@ -68,19 +100,37 @@ impl Source {
     /// Records the keys that their snapshots will not have.
     ///
     /// # Errors
-    /// A connection's, or the groups cannot be listed.
-    pub fn connect_all(seed: &Endpoint, omissions: &mut Omissions) -> Result<Vec<Source>, String> {
+    /// A connection's, or the groups cannot be listed. See [`leave_out`] for a group that is down.
+    pub fn connect_all(
+        seed: &Endpoint,
+        arguments: &Arguments,
+        omissions: &mut Omissions,
+    ) -> Result<Vec<Source>, String> {
         let mut link = Link::connect(seed.clone(), TIMEOUT)?;
         let slots = parse_slots(link.call(&["REPLCONF", SLOTS_QUERY, "?"])?.bytes());
         if slots.unwrap_or_default() == SlotRange::ALL {
             return Ok(vec![Source::new(link, Group::whole(seed), omissions)?]);
         }
-        let connect = |group: &Group| {
-            let link = Link::connect(group.endpoint.clone(), TIMEOUT);
-            let source = link.and_then(|link| Source::new(link, group.clone(), omissions));
-            source.map_err(|why| group.explain(why))
-        };
-        Group::list(&mut link)?.iter().map(connect).collect()
+        let (groups, missing) = Group::list_known(&mut link)?;
+        for slots in missing {
+            leave_out(slots, unknown_owner(seed, slots), arguments, omissions)?;
+        }
+        let mut sources = Vec::new();
+        for group in groups {
+            match Source::of_group(&group, omissions) {
+                Ok(source) => sources.push(source),
+                Err(why) => leave_out(group.slots, why, arguments, omissions)?,
+            }
+        }
+        Ok(sources)
+    }
+
+    fn of_group(group: &Group, omissions: &mut Omissions) -> Result<Source, String> {
+        let link = Link::connect(group.endpoint.clone(), GROUP_TIMEOUT)?;
+        let source = Source::new(link, group.clone(), omissions)?;
+        let patient = source.link.remote.set_timeout(Some(TIMEOUT));
+        patient.map_err(|error| format!("{}: {error}", group.endpoint))?;
+        Ok(source)
     }
 
     fn new(link: Link, group: Group, omissions: &mut Omissions) -> Result<Source, String> {
@@ -88,6 +138,7 @@ impl Source {
             link,
             group,
             product: Product::Other,
+            may_lag: false,
             info: None,
         };
         let eventual = match source
@@ -128,7 +179,10 @@ impl Source {
         if let Reply::Error(why) = self.link.call(&["DBSIZE"])?
             && !why.starts_with("NOPERM")
         {
-            omissions.add("recent writes, if this node lags behind", || why);
+            self.may_lag = true;
+            omissions.add("recent writes, if this node lags behind", || {
+                self.group.explain(why)
+            });
         }
         Ok(())
     }

@@ -3,7 +3,9 @@
 use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::backup_store::{SLOTS_FIELD, parse_slots};
+use crate::backup_store::{
+    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, slots_without,
+};
 use crate::command::{Reach, resolve, runs_script};
 use crate::limits::DATABASES;
 use crate::rdb::{Item, read_value};
@@ -22,8 +24,9 @@ pub struct Survey {
     pub bytes: u64,
     /// The auxiliary fields of the file that [`Survey::has_catalog`].
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The slots of each file: all, unless it is the snapshot of a group.
-    pub slots: Vec<SlotRange>,
+    /// The slots that each file holds of those it is read for, in order. Only the snapshot of a group and a partial
+    /// export lack any.
+    pub slots: Vec<Vec<SlotRange>>,
     pub has_commands: bool,
     /// How the last file ends, if too early.
     pub truncation: Option<String>,
@@ -56,6 +59,7 @@ impl Survey {
             }
             survey.db = 0;
             let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
+            let mut missing = Vec::new();
             survey.bytes += each_piece(input, &mut |piece, at| {
                 pieces += u64::from(piece.is_counted());
                 progress.tell(pieces, survey.bytes + at);
@@ -64,8 +68,11 @@ impl Survey {
                         return Err(format!("{input}: a snapshot after the commands of an AOF"));
                     }
                     Piece::Item(Item::About(name, value), _) => {
+                        let range = || parse_slots(value).map_err(|why| format!("{input}: {why}"));
                         if name == SLOTS_FIELD.as_bytes() {
-                            slots = parse_slots(value).map_err(|why| format!("{input}: {why}"))?;
+                            slots = range()?;
+                        } else if name == MISSING_SLOTS_FIELD.as_bytes() {
+                            missing.push(range()?);
                         }
                         aux.push((name.to_vec(), value.to_vec()));
                     }
@@ -79,7 +86,8 @@ impl Survey {
                 }
                 Ok(())
             })?;
-            survey.slots.push(slots);
+            let held = common_slots(slots, input.slots).map(|held| slots_without(held, &missing));
+            survey.slots.push(held.unwrap_or_default());
             if !aux.is_empty() && survey.has_catalog(survey.slots.len() - 1) {
                 survey.aux = aux;
             }
@@ -94,8 +102,9 @@ impl Survey {
     /// Whether the functions, users and settings of the file with this index count. Of several groups, the first has
     /// the originals.
     pub fn has_catalog(&self, file: usize) -> bool {
-        let start = self.slots[file].start;
-        self.slots.iter().all(|other| start <= other.start)
+        let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
+        let own = start(&self.slots[file]);
+        self.slots.iter().all(|other| own <= start(other))
     }
 
     fn note(&mut self, args: Args<'_>) {

@@ -12,6 +12,7 @@ use crate::resp::parse_int;
 use crate::value::EncodingLimits;
 
 use super::arguments::Arguments;
+use super::groups::note_missing_slots;
 use super::input::open_all;
 use super::loader::{damaged, is_loss, show_left_out};
 use super::options::{without_server, word};
@@ -78,6 +79,10 @@ fn check(
         Piece::Item(Item::About(name, slots), _) if name == SLOTS_FIELD.as_bytes() => {
             let slots = slots.escape_ascii();
             outln!("one group of a partitioned cluster: slots {slots} only");
+            Ok(None)
+        }
+        Piece::Item(Item::About(name, value), _) => {
+            note_missing_slots(name, value, omissions);
             Ok(None)
         }
         Piece::Item(Item::Library(_), _) => Ok(Some("function library")),

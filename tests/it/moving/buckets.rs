@@ -7,7 +7,12 @@ use super::targets::{connect, run_all};
 use super::{Outcome, quorate_prepared, text};
 
 /// Runs `quorate` against the mock, with no other environment than `variables`.
-fn quorate(bucket: &Bucket, scheme: &str, variables: &[(&str, &str)], args: &[&str]) -> Outcome {
+pub fn quorate(
+    bucket: &Bucket,
+    scheme: &str,
+    variables: &[(&str, &str)],
+    args: &[&str],
+) -> Outcome {
     quorate_prepared(args, |command| {
         command.env_clear().envs(variables.iter().copied()).envs([
             ("AWS_ACCESS_KEY_ID", "dummy"),

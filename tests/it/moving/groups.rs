@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::kit::{
-    Cluster, Connection, Node, Redis, bulk, eventually, field, free_port, integer, ok,
+    Cluster, Connection, Node, Redis, bulk, eventually, field, free_port, integer, ok, shown,
 };
 
+use super::s3_mock::Bucket;
 use super::{Outcome, quorate, quorate_prepared, text};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
@@ -41,6 +42,19 @@ fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
             && field(&info, "cluster_size") == Some(&groups.to_string())
             && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
     });
+}
+
+/// Starts `node`, and gives it the slots of node 0's only group from `slot` on.
+fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
+    cluster.start(
+        node,
+        &["--join", &cluster.address(0), "--join-as", "learner"],
+    );
+    let split = format!("RAFT SPLIT {} SLOT {slot} FORCE", cluster.address(node));
+    eventually("the split is accepted", || {
+        cluster.ask(0, &split) == Some(ok())
+    });
+    (0..=node).for_each(|node| await_groups(cluster, node, 2));
 }
 
 fn tool(cluster: &Cluster, args: &[&str]) -> Outcome {
@@ -139,7 +153,7 @@ fn scheduled_backups_follow_a_split() {
     let home = tempfile::tempdir().unwrap();
     let [folder, data] = ["backups", "data"].map(|name| home.path().join(name));
     let mut cluster =
-        Cluster::together(2, 1, &["--backup-dir", text(&folder), "--backup-keep", "1"]);
+        Cluster::together(2, 1, &["--backup-dir", text(&folder), "--backup-keep", "2"]);
     cluster.begin(1);
     assert_eq!(cluster.ask(0, "FLUSHALL"), Some(ok()));
     fill(cluster.connect(0));
@@ -148,16 +162,12 @@ fn scheduled_backups_follow_a_split() {
         &["backup", "--from", &cluster.address(0), text(&folder)],
     )
     .expect_done();
-    cluster.start(1, &["--join", &cluster.address(0), "--join-as", "learner"]);
-    let split = format!("RAFT SPLIT {} SLOT 5000 FORCE", cluster.address(1));
-    eventually("the split is accepted", || {
-        cluster.ask(0, &split) == Some(ok())
-    });
+    split_off(&mut cluster, 1, 5000);
     let groups = ["slots-0-4999", "slots-5000-16383"].map(|name| folder.join(name));
     eventually("each group has a backup", || {
         groups.iter().all(|one| backups(one).len() == 1)
     });
-    let [whole, first] = [&folder, &groups[0]].map(|one| backups(one).remove(0));
+    let [whole, first] = [&folder, &groups[0]].map(|one| backups(one).pop().unwrap());
     expect(
         quorate(&["verify", text(&first)]).expect_done(),
         "slots 0-4999",
@@ -184,6 +194,213 @@ fn scheduled_backups_follow_a_split() {
     let other = home.path().join("other");
     let said = quorate(&["restore", text(&folder), "--dir", text(&other)]).expect_refusal();
     expect(said, "no backup holds slots 5000-16383");
+}
+
+#[test]
+fn a_schedule_prunes_the_backups_from_before_a_split() {
+    let home = tempfile::tempdir().unwrap();
+    let schedule = ["--backup-dir", text(home.path()), "--backup-keep", "1"];
+    let mut cluster = Cluster::together(2, 1, &schedule);
+    cluster.begin(1);
+    eventually("a backup", || backups(home.path()).len() == 1);
+    split_off(&mut cluster, 1, 5000);
+    eventually("it is pruned", || backups(home.path()).is_empty());
+    for group in ["slots-0-4999", "slots-5000-16383"] {
+        assert_eq!(backups(&home.path().join(group)).len(), 1);
+    }
+}
+
+#[test]
+fn a_bucket_loses_its_backups_from_before_a_split() {
+    // Outside a `Cluster`'s network, where the bucket is.
+    let (bucket, homes) = (
+        Bucket::start(),
+        [(); 2].map(|()| tempfile::tempdir().unwrap()),
+    );
+    let ports = [(); 2].map(|()| free_port());
+    let [from, learner] = ports.map(|port| format!("127.0.0.1:{port}"));
+    let start = |at: usize, args: &[&str]| {
+        let args = [&["--cores", "1"], args].concat();
+        Node::start_from(None, ports[at], homes[at].path(), &args)
+    };
+    let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
+    let mut connection = first.connect();
+    eventually("a leader", || connection.ask("SET key value") == ok());
+    let back_up = || {
+        let args = ["backup", "--from", &from, "s3://bucket/all", "--keep", "2"];
+        super::buckets::quorate(&bucket, "http", &[], &args).expect_done();
+        let keys = Vec::from_iter(bucket.state().objects.keys().cloned());
+        ["all/quorate-", "all/slots-0-4999/", "all/slots-5000-16383/"]
+            .map(|folder| keys.iter().filter(|key| key.starts_with(folder)).count())
+    };
+    assert_eq!(back_up(), [1, 0, 0]);
+    let _second = start(1, &["--join", &from, "--join-as", "learner"]);
+    let split = format!("RAFT SPLIT {learner} SLOT 5000 FORCE");
+    eventually("the split is accepted", || connection.ask(&split) == ok());
+    assert_eq!(back_up(), [1, 1, 1]);
+    assert_eq!(back_up(), [0, 2, 2]);
+}
+
+#[test]
+fn some_slots_are_restored_from_their_newest_backups() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join("backups");
+    let mut cluster = Cluster::together(2, 2, &[]);
+    cluster.begin(1);
+    let back_up = |cluster: &Cluster, value: &str| {
+        // In slots 3300, 7365 and 15495.
+        for key in ["b", "c", "a"] {
+            assert_eq!(cluster.ask(0, &format!("SET {key} {value}")), Some(ok()));
+        }
+        let user = format!("ACL SETUSER {value} on >secret");
+        assert_eq!(cluster.ask(0, &user), Some(ok()));
+        tool(
+            cluster,
+            &["backup", "--from", &cluster.address(0), text(&folder)],
+        )
+        .expect_done();
+    };
+    back_up(&cluster, "old");
+    split_off(&mut cluster, 1, 5000);
+    back_up(&cluster, "new");
+    let data = home.path().join("data");
+    let restore = |from: &Path, options: &[&str]| {
+        quorate(
+            &[
+                &["restore", text(from), "--dir", text(&data), "--slots"],
+                options,
+            ]
+            .concat(),
+        )
+    };
+    let restored = |from: &Path, options: &[&str]| {
+        restore(from, options).expect_done();
+        let mut node = Node::start(&data, &[]);
+        let found = ["MGET b c a", "ACL USERS"].map(|line| shown(&node.connect().ask(line)));
+        drop(node);
+        std::fs::remove_dir_all(&data).unwrap();
+        found.join(" ")
+    };
+    assert_eq!(
+        restored(&folder, &["5000-9999"]),
+        "[nil new nil] [default new old]"
+    );
+    std::fs::remove_dir_all(folder.join("slots-5000-16383")).unwrap();
+    assert_eq!(
+        restored(&folder, &["5000-16383"]),
+        "[nil old old] [default old]"
+    );
+    assert_eq!(
+        restored(&folder, &["0-9999"]),
+        "[new old nil] [default new old]"
+    );
+
+    let lower = backups(&folder.join("slots-0-4999")).remove(0);
+    for (options, why) in [
+        (&["0-9999"][..], "no backup holds slots 5000-9999"),
+        (
+            &["5000-9999", "--allow-partial"],
+            "no backup holds slots 5000-9999",
+        ),
+        (&["9-1"], "invalid slot range"),
+        (&["0-9", "--to", &cluster.address(0)], "--slots needs --dir"),
+    ] {
+        expect(restore(&lower, options).expect_refusal(), why);
+        assert!(!data.exists());
+    }
+    let partial = restored(&lower, &["0-9999", "--allow-partial"]);
+    assert_eq!(partial, "[new nil nil] [default new old]");
+}
+
+#[test]
+fn the_other_groups_are_saved_while_one_is_down() {
+    let home = tempfile::tempdir().unwrap();
+    let path = |name: &str| home.path().join(name);
+    let mut cluster = Cluster::together(2, 2, &[]);
+    cluster.begin(1);
+    assert_eq!(cluster.ask(0, "FLUSHALL"), Some(ok()));
+    fill(cluster.connect(0));
+    split_off(&mut cluster, 1, 5000);
+    let (from, folder) = (cluster.address(1), path("backups"));
+    let backup = ["backup", "--from", &from, text(&folder), "--keep", "1"];
+    tool(&cluster, &backup).expect_done();
+    let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backups(&folder.join(name)));
+    let before = stored();
+    let partial = |cluster: &Cluster, args: &[&str]| {
+        let said = tool(cluster, &[args, &["--allow-partial"]].concat()).expect_done();
+        expect(said, "left out: 1 x the group of slots 0-4999");
+    };
+
+    cluster.pause(0);
+    partial(&cluster, &backup);
+    let after = stored();
+    assert_eq!((&after[0], after[1].len()), (&before[0], 1));
+    assert_ne!(after[1], before[1]);
+
+    cluster.kill(0);
+    let all_keys = format!("{KEYS} keys imported");
+    for format in ["rdb", "jsonl"] {
+        let [file, imported, data] =
+            ["", "-imported", "-data"].map(|end| path(&format!("{format}{end}")));
+        partial(
+            &cluster,
+            &["export", "--from", &from, "--format", format, text(&file)],
+        );
+        expect(
+            quorate(&["verify", text(&file)]).expect_incomplete(),
+            "slots 0-4999",
+        );
+        let import = ["import", text(&file), "--dir", text(&imported)];
+        expect(quorate(&import).expect_incomplete(), "slots 0-4999");
+        let restore = ["restore", "--dir", text(&data), text(&file)];
+        expect(
+            quorate(&restore).expect_refusal(),
+            "no backup holds slots 0-4999",
+        );
+        let completed = quorate(&[&restore[..], &[text(&before[0][0])]].concat());
+        expect(completed.expect_done(), &all_keys);
+    }
+    let restored = quorate(&["restore", text(&folder), "--dir", text(&path("data"))]);
+    expect(restored.expect_done(), &all_keys);
+
+    // A folder that cannot be written is no group that is down.
+    let file = path("rdb");
+    tool(
+        &cluster,
+        &["backup", "--from", &from, text(&file), "--allow-partial"],
+    )
+    .expect_refusal();
+}
+
+#[test]
+fn a_group_without_a_quorum_keeps_its_backups() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::together(3, 1, &[]);
+    cluster.begin(2);
+    split_off(&mut cluster, 2, 5000);
+    let from = cluster.address(2);
+    let backup = [
+        "backup",
+        "--from",
+        &from,
+        text(home.path()),
+        "--keep",
+        "1",
+        "--allow-partial",
+    ];
+    tool(&cluster, &backup).expect_done();
+    let last = backups(&home.path().join("slots-0-4999")).remove(0);
+    let follower = usize::from(cluster.field(0, "raft_role") == "leader");
+    cluster.kill(follower);
+    eventually("the quorum is lost", || {
+        cluster.field(1 - follower, "raft_has_quorum") == "0"
+    });
+    expect(
+        tool(&cluster, &backup).expect_done(),
+        "the group of slots 0-4999",
+    );
+    assert!(last.exists());
+    assert_eq!(backups(&home.path().join("slots-5000-16383")).len(), 1);
 }
 
 #[test]
