@@ -82,7 +82,8 @@ def split_once(binary: Path, keys: int) -> tuple[float, float]:
         harness.until(lambda: all(node.ask("DBSIZE") == keys for node in learners), "the learners")
         clients = [pool.submit(longest_wait_s, node.port, done) for node in nodes]
         start = time.monotonic()
-        nodes[0].ask("RAFT", "SPLIT", *(f"127.0.0.1:{node.port}" for node in learners))
+        # CLUSTER NODES, above, counts as a cluster client.
+        nodes[0].ask("RAFT", "SPLIT", *(f"127.0.0.1:{node.port}" for node in learners), "FORCE")
         await_groups(nodes, 2)
         done.set()
         return 1000 * max(client.result() for client in clients), time.monotonic() - start

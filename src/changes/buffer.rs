@@ -37,6 +37,8 @@ pub struct ChangeBuffer {
     sender: Sender<Message>,
     /// Bytes that the thread has not taken up, of all shards.
     waiting: Arc<AtomicUsize>,
+    /// The number of the feed's consumers.
+    consumers: Arc<AtomicUsize>,
     lost: u64,
     told: Option<u64>,
     group: u16,
@@ -47,6 +49,7 @@ impl ChangeBuffer {
         shard: usize,
         sender: Sender<Message>,
         waiting: Arc<AtomicUsize>,
+        consumers: Arc<AtomicUsize>,
     ) -> ChangeBuffer {
         ChangeBuffer {
             part: Part {
@@ -55,10 +58,15 @@ impl ChangeBuffer {
             },
             sender,
             waiting,
+            consumers,
             lost: 0,
             told: None,
             group: 0,
         }
+    }
+
+    pub fn has_consumers(&self) -> bool {
+        self.consumers.load(Ordering::Relaxed) > 0
     }
 
     /// Records a change of a key, or of a whole database, with its [`Version`] and the shard that owns the key.
@@ -149,7 +157,7 @@ mod tests {
     #[test]
     fn progress_reports_do_not_pile_up_while_the_writer_stalls() {
         let (sender, receiver) = crossbeam::channel::unbounded();
-        let mut change_buffer = ChangeBuffer::new(0, sender, Arc::default());
+        let mut change_buffer = ChangeBuffer::new(0, sender, Arc::default(), Arc::default());
         let last = 10 * CHANGES_PROGRESS_QUEUED_MAX as u64;
         (1..=last).for_each(|index| change_buffer.reached(index));
         assert_eq!(receiver.try_iter().count(), CHANGES_PROGRESS_QUEUED_MAX);

@@ -1,6 +1,8 @@
 //! A feed consumer and its cursor.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use crossbeam::channel::Sender;
@@ -34,11 +36,24 @@ pub struct Consumer {
     sender: Sender<Message>,
     cursor: Cursor,
     asked: Option<Receiver<Answer>>,
+    /// The number of consumers, this one included.
+    consumers: Arc<AtomicUsize>,
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.consumers.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Consumer {
     /// Asks at once, so that what comes from now on does.
-    pub(super) fn new(sender: Sender<Message>, behind: Option<u64>) -> Consumer {
+    pub(super) fn new(
+        sender: Sender<Message>,
+        behind: Option<u64>,
+        consumers: Arc<AtomicUsize>,
+    ) -> Consumer {
+        consumers.fetch_add(1, Ordering::Relaxed);
         let cursor = Cursor {
             behind,
             place: None,
@@ -47,6 +62,7 @@ impl Consumer {
             sender,
             cursor,
             asked: None,
+            consumers,
         };
         follower.ask(false);
         follower

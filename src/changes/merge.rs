@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn changes_come_in_the_order_of_the_log_and_when_all_shards_are_there() {
         let (sender, receiver) = unbounded();
-        let pens = [0, 1].map(|shard| ChangeBuffer::new(shard, sender.clone(), Arc::default()));
+        let pens = [0, 1]
+            .map(|shard| ChangeBuffer::new(shard, sender.clone(), Arc::default(), Arc::default()));
         let [mut one, mut other] = pens;
         let mut join = Join::new(2);
         let mut take = |upto: u64| {

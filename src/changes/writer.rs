@@ -32,6 +32,8 @@ pub(super) enum Message {
 pub struct FeedWriter {
     sender: Sender<Message>,
     waiting: Arc<AtomicUsize>,
+    /// The number of consumers.
+    consumers: Arc<AtomicUsize>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
@@ -58,18 +60,24 @@ impl FeedWriter {
         Ok(FeedWriter {
             sender,
             waiting,
+            consumers: Arc::default(),
             thread: Arc::new(Mutex::new(Some(thread))),
         })
     }
 
     /// What shard `shard` writes with.
     pub fn change_buffer(&self, shard: usize) -> ChangeBuffer {
-        ChangeBuffer::new(shard, self.sender.clone(), self.waiting.clone())
+        ChangeBuffer::new(
+            shard,
+            self.sender.clone(),
+            self.waiting.clone(),
+            self.consumers.clone(),
+        )
     }
 
     /// Follows what comes behind a log index, or from now on.
     pub fn follow(&self, behind: Option<u64>) -> Consumer {
-        Consumer::new(self.sender.clone(), behind)
+        Consumer::new(self.sender.clone(), behind, self.consumers.clone())
     }
 
     /// Every core has ended. Waits until all is written.

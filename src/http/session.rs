@@ -10,6 +10,7 @@ use futures::future::join_all;
 
 use crate::acl::{DEFAULT, Password, Permission, User};
 use crate::embed::{Call, Error, Reply, Session};
+use crate::session::TOOL_NAME;
 
 use super::answer::Refusal;
 use super::auth::{Claim, Credentials};
@@ -126,6 +127,15 @@ impl<'s> HttpSession<'s> {
             // He may be somebody who may not even do that.
             _ => Ok(()),
         }
+    }
+
+    /// Keeps the following commands from counting against a split.
+    pub async fn name_as_tool(&self) {
+        let name = self
+            .session
+            .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
+        // If it fails, they merely count.
+        let _ = name.ignoring_renames().await;
     }
 
     /// Carries out a command of his.

@@ -43,11 +43,11 @@ pub const WALK_KEYS_MAX: u64 = 2000;
 /// How long `RAFT SPLIT` waits for one of its conditions, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 
-/// For how long a command over several slots makes `RAFT SPLIT` require `FORCE`.
-pub const CROSS_SLOT_RECENT_MS: u64 = 10 * 60 * 1000;
+/// For how long a command that a split would change makes `RAFT SPLIT` require `FORCE`.
+pub const USE_RECENT_MS: u64 = 10 * 60 * 1000;
 
-/// Names of such commands that `INFO` shows.
-pub const CROSS_SLOT_NAMES_MAX: usize = 16;
+/// Names of such commands that `INFO` shows, of each kind.
+pub const USE_NAMES_MAX: usize = 16;
 
 /// The share of `maxmemory` from which the log advises a split: new nodes have to hold all data once.
 pub const SPLIT_ADVICE_PERCENT: u64 = 70;

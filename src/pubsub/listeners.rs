@@ -43,6 +43,18 @@ pub(super) struct Listeners {
     /// The names of connections that are gone and still stand above.
     gone: Vec<(u64, Names)>,
     filter: OwnFilter,
+    /// The subscriptions that may receive keyspace notifications.
+    pub notified: usize,
+}
+
+/// Whether a subscription may match a channel of the keyspace notifications.
+fn may_be_notified(kind: Kind, name: &[u8]) -> bool {
+    let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
+    let wildcard = wildcard.filter(|_| kind == Kind::Pattern);
+    let matches = |prefix: &[u8]| {
+        name.starts_with(prefix) || wildcard.is_some_and(|at| prefix.starts_with(&name[..at]))
+    };
+    kind != Kind::Shard && (matches(b"__keyspace@") || matches(b"__keyevent@"))
 }
 
 impl Listeners {
@@ -56,6 +68,7 @@ impl Listeners {
             since: HashMap::new(),
             gone: Vec::new(),
             filter: filter.own(core),
+            notified: 0,
         }
     }
 
@@ -90,6 +103,7 @@ impl Listeners {
                 self.filter.open(slot_of(&name));
             }
         }
+        self.notified += usize::from(may_be_notified(kind, &name));
         self.names.entry(id).or_default()[kind as usize].insert(name);
         self.since.entry(id).or_insert_with(Instant::now);
         Ok(true)
@@ -112,6 +126,7 @@ impl Listeners {
     }
 
     fn unlist(&mut self, id: u64, kind: Kind, name: &[u8]) {
+        self.notified -= usize::from(may_be_notified(kind, name));
         if kind == Kind::Pattern {
             self.patterns.leave(name, id);
             self.filter.hear_patterns(!self.patterns.is_empty());

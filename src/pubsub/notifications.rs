@@ -159,6 +159,11 @@ impl PubSub {
         self.notifications.is_on
     }
 
+    /// Whether they are on, and a connection of this core may receive them.
+    pub fn has_notified_subscribers(&self) -> bool {
+        self.notifications.is_on && self.listeners.notified > 0
+    }
+
     /// Notifies this node's subscribers of what a command changed.
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
         if self.notifications.is_on {

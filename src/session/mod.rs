@@ -70,6 +70,10 @@ pub struct Replication {
 /// 1286908 answers `OK`.
 pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
+/// The connection name of quorate's own tools and console. They cope with a split, so their commands never make
+/// `RAFT SPLIT` require `FORCE`.
+pub const TOOL_NAME: &str = "quorate-tool";
+
 /// What a connection is there for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
@@ -170,6 +174,10 @@ impl Session {
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.role as u8 | u8::from(self.tracking.excepts_next()) == 0
+    }
+
+    pub fn is_tool(&self) -> bool {
+        self.name == TOOL_NAME.as_bytes()
     }
 
     /// Whether the next reply is that to a transaction's commands on keys.

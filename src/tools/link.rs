@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::resp_client::{Endpoint, Info, Reply, RespClient};
+use crate::session::TOOL_NAME;
 use crate::slot::SLOTS;
 
 /// First slot, last slot, host and port of the master.
@@ -16,7 +17,10 @@ pub struct Link {
 impl Link {
     pub fn connect(endpoint: Endpoint, timeout: Duration) -> Result<Link, String> {
         let remote = endpoint.connect(timeout)?;
-        Ok(Link { endpoint, remote })
+        let mut link = Link { endpoint, remote };
+        // Unlike `CLIENT SETNAME`, every user may send it. A server that refuses it does not need the name.
+        link.call(&["HELLO", "2", "SETNAME", TOOL_NAME])?;
+        Ok(link)
     }
 
     /// Sends a command. An error reply is a [`Reply`].

@@ -82,8 +82,9 @@ impl Pipeline {
             return Ok(Pipeline::new(groups, vec![link.remote]));
         }
         let connect = |group: &Group| {
-            let remote = group.endpoint.connect(timeout);
-            remote.map_err(|why| group.explain(why))
+            let link = Link::connect(group.endpoint.clone(), timeout);
+            link.map(|link| link.remote)
+                .map_err(|why| group.explain(why))
         };
         let remotes = groups.iter().map(connect).collect::<Result<_, _>>()?;
         let mut pipeline = Pipeline::new(groups, remotes);

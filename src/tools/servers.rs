@@ -431,7 +431,7 @@ impl Master {
                 return Ok(Selected::Refused);
             }
             // A new connection is there without asking.
-            self.link.remote = self.link.endpoint.connect(TIMEOUT)?;
+            self.link = Link::connect(self.link.endpoint.clone(), TIMEOUT)?;
         }
         self.db = db;
         Ok(Selected::Yes)

@@ -202,6 +202,11 @@ impl Tracking {
         self.has_news() || self.prefixes.has_gone() || is_over
     }
 
+    /// Whether any connection of this core tracks.
+    pub fn has_trackers(&self) -> bool {
+        self.prefixes.clients().next().is_some()
+    }
+
     /// How much is tracked on this core.
     pub fn tracked(&self) -> Tracked {
         Tracked {

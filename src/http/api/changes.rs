@@ -44,6 +44,8 @@ pub async fn changes(asked: Asked<'_>) -> Outcome {
     let seen = seen.transpose()?;
     let from = seen.map(|index| index.saturating_add(1)).or(from);
     let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    // This `SCAN` only checks the permission.
+    session.name_as_tool().await;
     session.ask(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = asked.site.node.changes(from.unwrap_or(0))?;
     // It comes at once: what is too long ago is an answer of its own.

@@ -15,6 +15,9 @@ use super::Asked;
 /// How many places are looked at where the request does not say, as of `SCAN`.
 const COUNT: usize = 10;
 
+/// The header of the console's requests.
+const CONSOLE: &str = "quorate-console";
+
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 /// As `SCAN`: a cursor of `"0"` says that there are no more. Only keys that the user may use are named.
@@ -43,6 +46,9 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
     })?;
     query.finish()?;
     let session = HttpSession::enter(asked.site, asked.claim, manner).await?;
+    if asked.parts.headers.contains_key(CONSOLE) {
+        session.name_as_tool().await;
+    }
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = &pattern {
         scan.extend([b"MATCH", &pattern[..]]);

@@ -89,7 +89,7 @@ views.keys = {
       let found = [];
       for (let looks = 0; looks < 20 && found.length < 50; looks += 1) {
         const query = new URLSearchParams({ match, db, cursor: this.cursor, count: looks ? 5000 : 100 });
-        const page = await call(`/v1/keys?${query}`);
+        const page = await call(`/v1/keys?${query}`, { headers: { 'Quorate-Console': '1' } });
         found = found.concat(page.keys);
         this.cursor = page.cursor;
         if (page.cursor === '0') break;

@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 use crate::catalog::Catalog;
-use crate::command::Sha;
+use crate::command::{Route, Sha, Spec};
 use crate::node::groups::Routes;
-use crate::node::groups::usage::{CrossSlotUses, Usage};
+use crate::node::groups::usage::{CoreUses, Usage, Use};
+use crate::session::Session;
 use crate::shard::Forward;
 use crate::slot::SlotRange;
 
@@ -22,7 +23,7 @@ pub struct Partition {
     /// Commands for other groups, which go to the Raft core at the end of the turn.
     pub forwards: Vec<Forward>,
     pub usage: Usage,
-    cross_slot: CrossSlotUses,
+    uses: CoreUses,
     /// Scripts of this core's clients that are on their way into the catalog.
     new_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
@@ -55,11 +56,32 @@ impl Partition {
     /// Counts a command that a partitioned cluster would refuse.
     #[inline]
     pub fn note_cross_slot(&mut self, name: &'static str) {
-        self.cross_slot.note(name, &self.usage);
+        self.uses.note(Use::CrossSlot, name, &self.usage);
     }
 
-    pub fn report_cross_slot(&mut self) {
-        self.cross_slot.report(&self.usage);
+    /// Counts a command that a split would change, unless it comes from one of quorate's own tools.
+    #[cold]
+    pub fn note_use(&mut self, kind: Use, name: &'static str, session: &Session) {
+        if !session.is_tool() {
+            self.uses.note(kind, name, &self.usage);
+        }
+    }
+
+    /// Counts a command if it covers all keys of this node's group. `DBSIZE` is exempt, since monitoring sends it.
+    #[inline]
+    pub fn note_if_per_group(&mut self, spec: &Spec, session: &Session) {
+        if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))
+            && matches!(
+                spec.name,
+                "scan" | "keys" | "randomkey" | "flushdb" | "flushall"
+            )
+        {
+            self.note_use(Use::PerGroup, spec.name, session);
+        }
+    }
+
+    pub fn report_uses(&mut self) {
+        self.uses.report(&self.usage);
     }
 
     /// Remembers a script that the catalog does not have yet. Returns whether it is new here.

@@ -9,7 +9,7 @@
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
 //! | `mirror` | keeps the shared catalog equal to the first group's |
-//! | `usage` | what the cores report: sizes, and commands over several slots |
+//! | `usage` | what the cores report: sizes, and what clients do that a split would change |
 //!
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/partition.rs`, `shard/partition.rs`).

@@ -13,11 +13,12 @@ use crate::raft::{ChangeError, Member, MemberState};
 use crate::rt::{self, net};
 
 use super::split::{ASK_AGAIN, invalid, late};
+use super::usage::Use;
 use super::{Groups, OBJECTIONS};
 
 impl Groups {
     /// The members that are to leave.
-    pub(super) fn learners(&self, ids: &[u64], force: bool) -> Result<Vec<Member>, ChangeError> {
+    pub(super) fn learners(&self, ids: &[u64]) -> Result<Vec<Member>, ChangeError> {
         let state = self.group().state();
         let named = state
             .members
@@ -48,68 +49,145 @@ impl Groups {
         if learners.len() != ids.len() {
             return invalid("a node is named twice");
         }
-        let zones = |members: &[Member]| {
-            members
-                .iter()
-                .map(|one| &one.zone)
-                .collect::<BTreeSet<_>>()
-                .len()
-        };
-        if zones(&state.voters) > 1 && zones(&learners) < 2 && !force {
-            return invalid(
-                "this group spans several zones, and the new one would not: add FORCE to accept that",
-            );
-        }
         Ok(learners)
     }
 
     /// What would break on this node.
     pub(super) fn objection(&self) -> Option<String> {
-        let names = self.usage.borrow().recent_names();
-        if !names.is_empty() {
-            return Some(format!(
-                "has lately run commands that a partitioned cluster refuses ({})",
-                names.join(", ")
-            ));
+        let usage = self.usage.borrow();
+        let mut objections = Vec::new();
+        for (kind, what, advice) in [
+            (
+                Use::CrossSlot,
+                "has lately run commands that a partitioned cluster refuses",
+                "",
+            ),
+            (
+                Use::PerGroup,
+                "has lately served requests that would reach only one group",
+                "",
+            ),
+            (
+                Use::SlotMap,
+                "has cluster clients that would not learn of the new group",
+                " unless every node has follower-mode redirect",
+            ),
+        ] {
+            let names = usage.at_risk(kind);
+            if !names.is_empty() {
+                objections.push(format!("{what} ({}){advice}", names.join(", ")));
+            }
         }
-        (self.replicas.get() > 0)
-            .then(|| "has Redis replicas, which would keep only one group's keys".to_string())
+        if self.replicas.get() > 0 {
+            objections.push("has Redis replicas, which would keep only one group's keys".into());
+        }
+        (!objections.is_empty()).then(|| objections.join(", and "))
     }
 
-    /// Asks every member for its objection. A learner that is to leave has to answer, which also shows that it knows
-    /// the cluster's id.
+    /// Collects the objections to the learners `ids` as a group, and those of every member.
+    ///
+    /// # Errors
+    /// One of these learners does not answer; or all objections, unless `force` overrides them.
     pub(super) async fn check_members(
         self: &Rc<Self>,
         ids: &[u64],
         force: bool,
     ) -> Result<(), ChangeError> {
-        let ask = async |one: MemberState| {
-            let (address, deadline) = (
-                address_of(&one.member),
-                Instant::now() + Duration::from_millis(SPLIT_WAIT_MS),
-            );
-            loop {
-                let call = self.ask(&address, self.request(OBJECTIONS));
-                let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
-                match answer.and_then(Result::ok).as_deref().and_then(rpc::done) {
-                    Some(why @ [_, ..]) if !force => {
-                        let why = String::from_utf8_lossy(why);
-                        return invalid(format!(
-                            "{} {why}: add FORCE to split anyway",
-                            address.client()
-                        ));
-                    }
-                    None if ids.contains(&one.member.id) && Instant::now() < deadline => {
-                        rt::sleep(ASK_AGAIN).await
-                    }
-                    None if ids.contains(&one.member.id) => {
-                        return late(format!("{} does not answer", address.client()));
-                    }
-                    _ => return Ok(()),
+        let state = self.group().state();
+        let mut objections = weaknesses(&state.voters, &self.learners(ids)?);
+        let members = state.members.iter().map(|one| &one.member);
+        let answers = members.map(|member| self.objection_of(member, ids.contains(&member.id)));
+        for answer in join_all(answers).await {
+            objections.extend(answer?);
+        }
+        match force || objections.is_empty() {
+            true => Ok(()),
+            false => invalid(format!(
+                "{}: add FORCE to split anyway",
+                objections.join("; ")
+            )),
+        }
+    }
+
+    /// Asks a member. One that is to leave has to answer, which also shows that it knows the cluster's id.
+    async fn objection_of(
+        self: &Rc<Self>,
+        member: &Member,
+        is_leaving: bool,
+    ) -> Result<Option<String>, ChangeError> {
+        let address = address_of(member);
+        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        loop {
+            let call = self.ask(&address, self.request(OBJECTIONS));
+            let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+            match answer.and_then(Result::ok).as_deref().and_then(rpc::done) {
+                Some(why @ [_, ..]) => {
+                    let why = String::from_utf8_lossy(why);
+                    return Ok(Some(format!("{} {why}", address.client())));
                 }
+                None if is_leaving && Instant::now() < deadline => rt::sleep(ASK_AGAIN).await,
+                None if is_leaving => return late(format!("{} does not answer", address.client())),
+                _ => return Ok(None),
             }
+        }
+    }
+}
+
+/// In which ways a group of these `learners` would be weaker than one of these `voters`.
+fn weaknesses(voters: &[Member], learners: &[Member]) -> Vec<String> {
+    let copies = |group: &[Member]| group.iter().filter(|one| !one.is_witness).count();
+    let failures = |group: &[Member]| group.len().saturating_sub(1) / 2;
+    let zones = |group: &[Member]| BTreeSet::from_iter(group.iter().map(|one| &one.zone)).len();
+    let mut found = Vec::new();
+    for (what, old, new) in [
+        ("have fewer copies", copies(voters), copies(learners)),
+        (
+            "tolerate fewer failures",
+            failures(voters),
+            failures(learners),
+        ),
+    ] {
+        if new < old {
+            found.push(format!(
+                "the new group would {what} ({new} instead of {old})"
+            ));
+        }
+    }
+    if zones(voters) > 1 && zones(learners) < 2 {
+        found.push("this group spans several zones, and the new one would not".into());
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_witness_counts_for_failures_but_not_for_copies() {
+        let group = |copies: u64, witnesses: u64| {
+            let member = |id| Member {
+                is_witness: id >= copies,
+                ..Member::new(id, "host:1")
+            };
+            Vec::from_iter((0..copies + witnesses).map(member))
         };
-        let members = self.group().state().members.into_iter();
-        join_all(members.map(ask)).await.into_iter().collect()
+        for (copies, witnesses, learners, expected) in [
+            (3, 0, 3, &[][..]),
+            (1, 0, 2, &[]),
+            (2, 1, 3, &[]),
+            (4, 0, 3, &["copies (3 instead of 4)"]),
+            (2, 1, 2, &["failures (0 instead of 1)"]),
+            (
+                3,
+                0,
+                2,
+                &["copies (2 instead of 3)", "failures (0 instead of 1)"],
+            ),
+        ] {
+            let found = weaknesses(&group(copies, witnesses), &group(learners, 0));
+            let ends = found.iter().filter_map(|why| why.split("fewer ").nth(1));
+            assert_eq!(Vec::from_iter(ends), expected);
+        }
     }
 }

@@ -51,7 +51,7 @@ impl Groups {
             return late("another split is in progress");
         };
         let term = self.group().standing().term;
-        let learners = self.learners(&ids, force)?;
+        let learners = self.learners(&ids)?;
         self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
             .await;
         check_catalog(&self.catalog(), slot)?;

@@ -1,12 +1,30 @@
-//! What the cores of a node report for partitioning: the size of their shards, and commands that only a cluster of one
-//! group can run.
+//! What the cores of a node report for partitioning: the size of their shards, and what clients do that a split would
+//! change.
 
 use std::sync::Arc;
 
 use crate::clock;
-use crate::limits::{CROSS_SLOT_NAMES_MAX, CROSS_SLOT_RECENT_MS};
+use crate::limits::{USE_NAMES_MAX, USE_RECENT_MS};
 use crate::metrics::Fields;
 use crate::sync::Mutex;
+
+/// The ways in which a split affects a command.
+#[derive(Clone, Copy)]
+pub enum Use {
+    /// A partitioned cluster refuses it.
+    CrossSlot,
+    /// It covers only the group of the node that is asked, or is not forwarded to another.
+    PerGroup,
+    /// It reads the slot map, as cluster clients do. Only `-MOVED` makes them read it again.
+    SlotMap,
+}
+
+/// Each kind, with its name in `INFO`.
+const USES: [(Use, &str); 3] = [
+    (Use::CrossSlot, "crossslot"),
+    (Use::PerGroup, "pergroup"),
+    (Use::SlotMap, "slotmap"),
+];
 
 /// The sums of a node. Each core adds to them about ten times a second.
 #[derive(Clone, Default)]
@@ -14,90 +32,149 @@ pub struct Usage(Arc<Mutex<Sums>>);
 
 #[derive(Default)]
 struct Sums {
-    /// Keys and bytes by core.
-    sizes: Vec<(u64, u64)>,
-    cross_slot: u64,
-    /// Commands with the time of their last use on the steady clock, the latest first.
+    cores: Vec<CoreState>,
+    tallies: [Tally; USES.len()],
+}
+
+/// A core as of its last report.
+#[derive(Clone, Default)]
+struct CoreState {
+    keys: u64,
+    bytes: u64,
+    /// Uses of [`Use::PerGroup`] that last without further commands, such as blocked clients.
+    ongoing: Vec<&'static str>,
+    /// Its `follower-mode` is `forward`.
+    forwards: bool,
+}
+
+#[derive(Default)]
+struct Tally {
+    calls: u64,
+    /// Names with the time of their last use on the steady clock, the latest first.
     names: Vec<(&'static str, u64)>,
 }
 
-/// One core's commands over several slots since its last report.
-#[derive(Default)]
-pub struct CrossSlotUses {
-    count: u64,
-    names: Vec<&'static str>,
+impl Tally {
+    fn note_name(&mut self, name: &'static str) {
+        self.names.retain(|(known, _)| *known != name);
+        self.names.insert(0, (name, clock::steady_ms()));
+        self.names.truncate(USE_NAMES_MAX);
+    }
 }
 
-impl CrossSlotUses {
+impl Sums {
+    fn core(&mut self, core: usize) -> &mut CoreState {
+        let count = self.cores.len().max(core + 1);
+        self.cores.resize(count, CoreState::default());
+        &mut self.cores[core]
+    }
+
+    /// The names of a kind with the ms since their last use, the latest first.
+    fn ages_ms(&self, kind: Use) -> Vec<(&'static str, u64)> {
+        let cores = self.cores.iter().filter(|_| matches!(kind, Use::PerGroup));
+        let ongoing = cores.flat_map(|core| &core.ongoing).map(|name| (*name, 0));
+        let (past, now_ms) = (self.tallies[kind as usize].names.iter(), clock::steady_ms());
+        let past = past.map(|(name, at_ms)| (*name, now_ms.saturating_sub(*at_ms)));
+        let mut ages: Vec<(&str, u64)> = Vec::new();
+        for (name, age_ms) in ongoing.chain(past) {
+            if ages.iter().all(|(known, _)| *known != name) {
+                ages.push((name, age_ms));
+            }
+        }
+        ages
+    }
+}
+
+/// One core's uses since its last report: a count and the names for each kind.
+#[derive(Default)]
+pub struct CoreUses([(u64, Vec<&'static str>); USES.len()]);
+
+impl CoreUses {
     /// Counts a use. The first one of a command in an interval is reported at once.
     #[inline]
-    pub fn note(&mut self, name: &'static str, usage: &Usage) {
-        self.count += 1;
-        if !self.names.iter().any(|known| std::ptr::eq(*known, name)) {
-            self.names.push(name);
-            usage.note_name(name);
+    pub fn note(&mut self, kind: Use, name: &'static str, usage: &Usage) {
+        let (count, names) = &mut self.0[kind as usize];
+        *count += 1;
+        if !names.iter().any(|known| std::ptr::eq(*known, name)) {
+            names.push(name);
+            usage.note_name(kind, name);
         }
     }
 
     pub fn report(&mut self, usage: &Usage) {
-        if self.count > 0 {
-            usage.0.lock().cross_slot += std::mem::take(self).count;
+        for (index, uses) in self.0.iter_mut().enumerate() {
+            if uses.0 > 0 {
+                usage.0.lock().tallies[index].calls += std::mem::take(uses).0;
+            }
         }
     }
 }
 
 impl Usage {
     pub fn set_size(&self, core: usize, keys: u64, bytes: u64) {
-        let sizes = &mut self.0.lock().sizes;
-        sizes.resize(sizes.len().max(core + 1), (0, 0));
-        sizes[core] = (keys, bytes);
+        let mut sums = self.0.lock();
+        let state = sums.core(core);
+        (state.keys, state.bytes) = (keys, bytes);
     }
 
     /// Keys and bytes of all shards.
     pub fn size(&self) -> (u64, u64) {
         let sums = self.0.lock();
-        let sizes = sums.sizes.iter();
-        sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
+        let cores = sums.cores.iter();
+        cores.fold((0, 0), |sum, core| (sum.0 + core.keys, sum.1 + core.bytes))
+    }
+
+    /// Takes a core's ongoing uses, and whether it forwards. A use that has ended is recent from now on.
+    pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
+        let mut sums = self.0.lock();
+        let state = sums.core(core);
+        let mut ended = std::mem::replace(&mut state.ongoing, ongoing);
+        ended.retain(|name| !state.ongoing.contains(name));
+        state.forwards = forwards;
+        for name in ended {
+            sums.tallies[Use::PerGroup as usize].note_name(name);
+        }
     }
 
     #[cold]
-    fn note_name(&self, name: &'static str) {
-        let names = &mut self.0.lock().names;
-        names.retain(|(known, _)| *known != name);
-        names.insert(0, (name, clock::steady_ms()));
-        names.truncate(CROSS_SLOT_NAMES_MAX);
+    fn note_name(&self, kind: Use, name: &'static str) {
+        self.0.lock().tallies[kind as usize].note_name(name);
     }
 
-    /// `CONFIG RESETSTAT`
+    /// `CONFIG RESETSTAT`. Ongoing uses stay.
     pub fn reset(&self) {
-        let mut sums = self.0.lock();
-        (sums.cross_slot, sums.names) = (0, Vec::new());
+        self.0.lock().tallies = Default::default();
     }
 
-    /// The commands that were used over several slots lately.
-    pub fn recent_names(&self) -> Vec<&'static str> {
-        let (sums, now_ms) = (self.0.lock(), clock::steady_ms());
-        let names = sums.names.iter();
-        let recent =
-            names.filter(|(_, at_ms)| now_ms.saturating_sub(*at_ms) < CROSS_SLOT_RECENT_MS);
-        recent.map(|(name, _)| *name).collect()
+    /// The uses of a kind that speak against a split. A cluster client reads the slot map once and may live for
+    /// months, so that never expires; it is harmless unless this node forwards.
+    pub fn at_risk(&self, kind: Use) -> Vec<&'static str> {
+        let sums = self.0.lock();
+        let counts = |age_ms: u64| match kind {
+            Use::SlotMap => sums.cores.iter().any(|core| core.forwards),
+            Use::CrossSlot | Use::PerGroup => age_ms < USE_RECENT_MS,
+        };
+        let ages = sums.ages_ms(kind).into_iter();
+        ages.filter_map(|(name, age_ms)| counts(age_ms).then_some(name))
+            .collect()
     }
 
     /// Its fields of `INFO cluster`.
     pub fn fields(&self) -> Fields {
-        let sums = self.0.lock();
-        let names: Vec<&str> = sums.names.iter().map(|(name, _)| *name).collect();
-        let idle_s =
-            |(_, at_ms): &(&str, u64)| (clock::steady_ms().saturating_sub(*at_ms) / 1000) as i64;
-        [
-            ("calls", sums.cross_slot.to_string()),
-            ("commands", names.join(",")),
-            (
-                "last_seconds_ago",
-                sums.names.first().map_or(-1, idle_s).to_string(),
-            ),
-        ]
-        .map(|(name, value)| (format!("cluster_crossslot_{name}"), value))
-        .into()
+        let (sums, mut fields) = (self.0.lock(), Fields::new());
+        for (kind, prefix) in USES {
+            let ages = sums.ages_ms(kind);
+            let names: Vec<&str> = ages.iter().map(|(name, _)| *name).collect();
+            let idle_s = ages
+                .first()
+                .map_or(-1, |(_, age_ms)| (age_ms / 1000) as i64);
+            let values = [
+                ("calls", sums.tallies[kind as usize].calls.to_string()),
+                ("commands", names.join(",")),
+                ("last_seconds_ago", idle_s.to_string()),
+            ];
+            fields.extend(values.map(|(name, value)| (format!("cluster_{prefix}_{name}"), value)));
+        }
+        fields
     }
 }

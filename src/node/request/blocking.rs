@@ -15,6 +15,7 @@ use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::core::outbox::Link;
+use crate::node::groups::usage::Use;
 use crate::node::raft_status::Authority;
 use crate::resp::{Args, Error};
 use crate::shard::{Call, Ending, Shard, WaiterId};
@@ -51,6 +52,9 @@ impl Engine {
             self.push_write(client, id, spec.id, slot, args, durability);
         }
         client.block(hash);
+        self.out
+            .partition
+            .note_use(Use::PerGroup, spec.name, &client.session);
         Flow::Continue
     }
 

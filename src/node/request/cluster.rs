@@ -5,6 +5,7 @@ use crate::node::cluster::reply::{ClusterQuery, id_of};
 use crate::node::cluster::view::Change;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::groups::usage::Use;
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Reply, parse_int};
 use crate::slot::{SLOTS, shard_of, slot_of};
@@ -34,9 +35,15 @@ pub(super) const FUNCTIONS: Functions = &[
     ("cluster|getkeysinslot", keys_in_slot),
     ("role", role),
     ("cluster|info", view!(ClusterInfo)),
-    ("cluster|slots", view!(ClusterSlots, Members)),
-    ("cluster|shards", view!(ClusterShards, Members)),
-    ("cluster|nodes", view!(ClusterNodes, Members)),
+    ("cluster|slots", |engine, client, request| {
+        slot_map(engine, client, request, ClusterQuery::ClusterSlots)
+    }),
+    ("cluster|shards", |engine, client, request| {
+        slot_map(engine, client, request, ClusterQuery::ClusterShards)
+    }),
+    ("cluster|nodes", |engine, client, request| {
+        slot_map(engine, client, request, ClusterQuery::ClusterNodes)
+    }),
     ("cluster|myid", view!(ClusterMyId)),
     ("cluster|myshardid", view!(ClusterMyShardId)),
     ("cluster|links", view!(ClusterLinks)),
@@ -63,6 +70,23 @@ pub(super) const FUNCTIONS: Functions = &[
     ("raft|split", change),
     ("raft|groups", view!(RaftGroups)),
 ];
+
+/// `CLUSTER SLOTS`, `SHARDS` or `NODES`: the mark of a cluster client.
+fn slot_map(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+    query: ClusterQuery,
+) -> Flow {
+    let partition = &mut engine.out.partition;
+    partition.note_use(Use::SlotMap, request.spec.name, &client.session);
+    engine.ask_raft(
+        client,
+        request.id,
+        Question::Members,
+        Purpose::Cluster(query),
+    )
+}
 
 /// `ROLE`. The state of the link to a source is in the Raft core's report.
 fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {

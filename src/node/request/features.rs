@@ -5,6 +5,7 @@ use crate::client::{Client, Flow, Request, answer};
 use crate::command::{brings_new, runs_script};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Purpose, Question, each};
+use crate::node::groups::usage::Use;
 use crate::psync::{self, Pipe, SyncRequest};
 use crate::pubsub::{Kind, Query, Scripts};
 use crate::resp::Reply;
@@ -126,7 +127,16 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         &client.session,
         (engine.core, id),
     ) {
-        Ok(sync) => engine.ask_raft(client, id, Question::Sync(sync), Purpose::Sync),
+        Ok(sync) => {
+            // As from `redis-cli --rdb`. A replica is counted for as long as it is connected.
+            if spec.name == "sync" {
+                engine
+                    .out
+                    .partition
+                    .note_use(Use::PerGroup, spec.name, &client.session);
+            }
+            engine.ask_raft(client, id, Question::Sync(sync), Purpose::Sync)
+        }
         Err(error) => answer(client, Err(error)),
     }
 }

@@ -41,6 +41,8 @@ impl Engine {
         let flow = self.route_here(client, request, durability);
         if placed.is_refused() && flow != Flow::Wait && !is_following(spec) {
             self.out.partition.note_cross_slot(spec.name);
+        } else if placed == Placement::Anywhere && flow != Flow::Wait {
+            self.out.partition.note_if_per_group(spec, &client.session);
         }
         flow
     }

@@ -90,7 +90,7 @@ impl Engine {
             Question::AbortShutdown => Answer::Count(save::abort_shutdowns(self, clients)),
             Question::ResetCounts => {
                 self.metrics.reset();
-                self.out.partition.report_cross_slot();
+                self.report_usage();
                 self.out.partition.usage.reset();
                 if let Some(shard) = &self.shard {
                     shard
@@ -199,11 +199,31 @@ impl Engine {
         }
         self.out.configure(&self.config);
         Logging::follow(self.config.log_level());
+        self.report_usage();
     }
 
     /// Adds this core's figures to the node's.
     pub(in crate::node) fn report_usage(&mut self) {
-        self.out.partition.report_cross_slot();
+        self.out.partition.report_uses();
+        let (out, shard) = (&self.out, self.shard.as_ref());
+        let feed = out.change_buffer.as_ref();
+        let ongoing = [
+            (
+                "blocked-clients",
+                shard.is_some_and(|shard| shard.waits().0 > 0),
+            ),
+            ("client-tracking", out.tracking.has_trackers()),
+            (
+                "keyspace-notifications",
+                out.pubsub.has_notified_subscribers(),
+            ),
+            ("change-feed", feed.is_some_and(|feed| feed.has_consumers())),
+        ];
+        let ongoing = ongoing
+            .into_iter()
+            .filter_map(|(name, is)| is.then_some(name));
+        let usage = &out.partition.usage;
+        usage.set_ongoing(self.core, ongoing.collect(), !self.barrier.redirects());
         if let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_lent()) {
             let databases = || shard.keyspace().databases();
             let keys = databases().map(|db| db.len() as u64).sum();

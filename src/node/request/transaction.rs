@@ -180,6 +180,7 @@ impl Engine {
         transaction.has_own |= own;
         transaction.placement = transaction.placement.and(placed);
         transaction.queued.push_back(queued);
+        self.out.partition.note_if_per_group(spec, &client.session);
         answer(client, Ok(Reply::Simple("QUEUED")))
     }
 

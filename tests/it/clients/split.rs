@@ -26,7 +26,7 @@ pub fn split(cluster: &Cluster, first: usize) {
     let learners: Vec<String> = (first..cluster.count())
         .map(|node| cluster.address(node))
         .collect();
-    let command = format!("RAFT SPLIT {} SLOT 8192", learners.join(" "));
+    let command = format!("RAFT SPLIT {} SLOT 8192 FORCE", learners.join(" "));
     cluster.await_some("the split", |cluster| {
         let reply = cluster.ask(cluster.leader(), &command);
         if reply != Some(ok()) {

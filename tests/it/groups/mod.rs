@@ -1,11 +1,13 @@
 //! Partitioning, with real processes.
 //!
 //! - `splits`: `RAFT SPLIT` under load and with kills; when it is refused.
+//! - `objections`: when a split needs `FORCE`.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 
 mod bootstrap;
 mod commands;
+mod objections;
 mod splits;
 
 use crate::kit::{Cluster, Connection, Value, shown};

@@ -144,7 +144,10 @@ fn plain_clients_run_through_two_splits_without_an_error() {
         cluster.await_some("a learner", |one| {
             (one.field(4, "raft_has_quorum") == "1").then_some(())
         });
-        assert_eq!(cluster.connect(2).ask(&split_line(cluster, 4..5, "")), ok());
+        assert_eq!(
+            cluster.connect(2).ask(&split_line(cluster, 4..5, "FORCE")),
+            ok()
+        );
         await_groups(cluster, 3);
     });
     assert_eq!(errors, Vec::<String>::new());

@@ -68,6 +68,19 @@ fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
 }
 
 #[test]
+fn key_lists_and_feed_readers_count_against_a_split_but_the_console_does_not() {
+    let pair = Pair::new([2, 1]);
+    let counted = || pair.cluster.info(0, "cluster", "cluster_pergroup_commands");
+    let console = pair.clients[0].with("Quorate-Console", "1");
+    assert_eq!(console.ask("GET /v1/keys").status, 200);
+    assert_eq!(counted(), "");
+    let _feed = pair.feed(0, 0);
+    assert_eq!(counted(), "change-feed");
+    assert_eq!(pair.clients[0].ask("GET /v1/keys").status, 200);
+    assert_eq!(counted(), "change-feed,scan");
+}
+
+#[test]
 fn keys_are_forwarded_and_metrics_cover_all_groups() {
     let mut pair = Pair::new([1, 1]);
     let [old, new] = pair.clients.clone();

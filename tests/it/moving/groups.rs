@@ -129,6 +129,12 @@ fn tools_cover_all_groups() {
         expect_same();
     }
 
+    // None of this speaks against another split.
+    for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
+        let used = cluster.info(node, "cluster", &format!("cluster_{kind}_commands"));
+        assert_eq!(used, "", "node {node}");
+    }
+
     // A user without INFO is not shown one group as if it were all.
     assert_eq!(
         cluster.ask(0, "ACL SETUSER reader on >x +@read ~*"),
@@ -202,7 +208,12 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
     let schedule = ["--backup-dir", text(home.path()), "--backup-keep", "1"];
     let mut cluster = Cluster::together(2, 1, &schedule);
     cluster.begin(1);
-    eventually("a backup", || backups(home.path()).len() == 1);
+    tool(
+        &cluster,
+        &["backup", "--from", &cluster.address(0), text(home.path())],
+    )
+    .expect_done();
+    assert!(!backups(home.path()).is_empty());
     split_off(&mut cluster, 1, 5000);
     eventually("it is pruned", || backups(home.path()).is_empty());
     for group in ["slots-0-4999", "slots-5000-16383"] {
