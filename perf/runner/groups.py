@@ -1,8 +1,9 @@
 """What partitioning costs. All groups have three nodes with one executor each.
 
-split: the longest wait of clients on all six nodes while three become six. forward: the latency of a command at a
-node of another group, with delayed links. cpu: a leader's CPU per request with one group and with four. traffic: bytes
-between idle groups, read with `ss`.
+split: the longest wait of clients on all six nodes while three become six. drop: how long the groups then take to
+drop each other's keys, and the latency at the old leader meanwhile; the target is a p99 within twice the calm one.
+forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
+one group and with four. traffic: bytes between idle groups, read with `ss`.
 """
 
 import argparse
@@ -26,6 +27,8 @@ OPTIONS = ["--cores", 1, "--spin-us", 0]
 # Slot 3300: in the first of up to four groups.
 KEY = f"{{b}}:{RANDOM}"
 IDLE_S = 10
+CALM_S = 5
+PAUSE_S = 0.002
 
 
 def await_groups(nodes: list[Server], count: int) -> None:
@@ -67,23 +70,28 @@ def longest_wait_s(port: int, done: threading.Event) -> float:
     return longest_s
 
 
+def with_learners(stack: ExitStack, binary: Path, keys: int) -> list[Server]:
+    """Three voters, the leader first, and three learners. All have `keys` keys."""
+    nodes = harness.cluster(stack, binary, OPTIONS, CPUS)
+    harness.pipe(nodes[0], (harness.encode("SET", f"key:{at}", "v" * 32) for at in range(keys)))
+    seed = nodes[0].info("raft")["raft_leader_address"]
+    seed = re.findall(rf"{seed}@\d+", nodes[0].ask("CLUSTER", "NODES"))[0]
+    learners = [harness.quorate(stack, binary, [*OPTIONS, "--join", seed, "--join-as", "learner"], CPUS)
+                for _ in range(3)]
+    harness.until(lambda: all(node.ask("DBSIZE") == keys for node in learners), "the learners")
+    return nodes + learners
+
+
 def split_once(binary: Path, keys: int) -> tuple[float, float]:
     """The longest wait in ms from `RAFT SPLIT` until both groups have dropped the other's keys, and that time in s."""
     with ExitStack() as stack:
-        nodes = harness.cluster(stack, binary, OPTIONS, CPUS)
-        harness.pipe(nodes[0], (harness.encode("SET", f"key:{at}", "v" * 32) for at in range(keys)))
-        seed = nodes[0].info("raft")["raft_leader_address"]
-        seed = re.findall(rf"{seed}@\d+", nodes[0].ask("CLUSTER", "NODES"))[0]
-        learners = [harness.quorate(stack, binary, [*OPTIONS, "--join", seed, "--join-as", "learner"], CPUS)
-                    for _ in range(3)]
-        nodes += learners
+        nodes = with_learners(stack, binary, keys)
         pool, done = stack.enter_context(ThreadPoolExecutor(len(nodes))), threading.Event()
         stack.callback(done.set)
-        harness.until(lambda: all(node.ask("DBSIZE") == keys for node in learners), "the learners")
         clients = [pool.submit(longest_wait_s, node.port, done) for node in nodes]
         start = time.monotonic()
         # CLUSTER NODES, above, counts as a cluster client.
-        nodes[0].ask("RAFT", "SPLIT", *(f"127.0.0.1:{node.port}" for node in learners), "FORCE")
+        nodes[0].ask("RAFT", "SPLIT", *(f"127.0.0.1:{node.port}" for node in nodes[3:]), "FORCE")
         await_groups(nodes, 2)
         done.set()
         return 1000 * max(client.result() for client in clients), time.monotonic() - start
@@ -93,6 +101,61 @@ def split(options: argparse.Namespace) -> None:
     waits_ms, totals_s = zip(*(split_once(options.quorate, options.keys) for _ in range(options.splits)))  # noqa: B905
     harness.header("keys", "splits", "longest wait: median ms", "worst ms", "whole split: median s")
     harness.row(options.keys, options.splits, statistics.median(waits_ms), max(waits_ms), statistics.median(totals_s))
+
+
+def sample(port: int, words: list[str], done: threading.Event) -> list[tuple[float, float]]:
+    """The start and the latency in ms of each request, with a pause after each."""
+    samples = []
+    with socket.create_connection(("127.0.0.1", port), harness.TIMEOUT_S) as client, client.makefile("rb") as replies:
+        while not done.is_set():
+            start = time.monotonic()
+            client.sendall(harness.encode(*words))
+            resp.parse(replies)
+            samples.append((start, 1000 * (time.monotonic() - start)))
+            time.sleep(PAUSE_S)
+    return samples
+
+
+def drop_once(binary: Path, keys: int) -> list[float]:
+    """The drop's duration in s. Then for reads and for writes: median and p99 in ms, calm and during the drop."""
+    with ExitStack() as stack:
+        nodes = with_learners(stack, binary, keys)
+        pool, done = stack.enter_context(ThreadPoolExecutor(3)), threading.Event()
+        stack.callback(done.set)
+        clients = [pool.submit(sample, nodes[0].port, [name, KEY], done) for name in ("GET", "INCR")]
+        addresses = [f"127.0.0.1:{node.port}" for node in nodes[3:]]
+        splitting = pool.submit(nodes[0].ask, "RAFT", "SPLIT", *addresses, "SLOT", "8192", "FORCE")
+        harness.until(lambda: splitting.done() or nodes[0].ask("DBSIZE") < keys, "the split")
+        splitting.result()
+        harness.until(lambda: nodes[0].ask("DBSIZE") < keys, "the drop")
+        start = time.monotonic()
+        for node in nodes:
+            harness.until(partial(has_no_unowned_keys, node), "the end of the drop")
+        end = time.monotonic()
+        # Defragmentation follows the drop.
+        time.sleep(2 * CALM_S)
+        done.set()
+        figures = [end - start]
+        for client in clients:
+            for first, last in ((end + CALM_S, end + 2 * CALM_S), (start, end)):
+                waits_ms = [wait_ms for at, wait_ms in client.result() if first <= at < last]
+                figures += [statistics.median(waits_ms), statistics.quantiles(waits_ms, n=100, method="inclusive")[98]]
+        return figures
+
+
+def has_no_unowned_keys(node: Server) -> bool:
+    return node.info("cluster")["cluster_unowned_keys"] == "0"
+
+
+def drop(options: argparse.Namespace) -> None:
+    names = [f"{name} {when} {figure} ms" for name in ("GET", "INCR") for when in ("calm", "drop")
+             for figure in ("median", "p99")]
+    harness.header("round", "drop s", *names)
+    rounds = []
+    for number in range(options.rounds):
+        rounds.append(drop_once(options.quorate, options.drop_keys))
+        harness.row(number + 1, *rounds[-1])
+    harness.row("median", *map(statistics.median, zip(*rounds)))  # noqa: B905
 
 
 def median_latency_ms(node: Server, *words: str) -> float:
@@ -167,7 +230,7 @@ def traffic(options: argparse.Namespace) -> None:
             harness.row(count, round(rates[False]), round(rates[True]), cpu_us / IDLE_S / 1e4)
 
 
-PARTS = {"split": split, "forward": forward, "cpu": cpu, "traffic": traffic}
+PARTS = {"split": split, "drop": drop, "forward": forward, "cpu": cpu, "traffic": traffic}
 
 
 def main(argv: list[str]) -> int:
@@ -175,6 +238,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--parts", nargs="+", choices=list(PARTS), default=list(PARTS))
     parser.add_argument("--splits", type=int, default=30)
     parser.add_argument("--keys", type=int, default=100_000, help="loaded before each split")
+    parser.add_argument("--drop-keys", type=int, default=2_000_000, help="loaded before each drop")
     options = parser.parse_args(argv)
     for part in options.parts:
         PARTS[part](options)

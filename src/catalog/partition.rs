@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `start`, `end` | the slots that it serves; absent in a cluster of one group |
 //! | `released` | the end of the slots that it gave away last, until their keys are dropped |
-//! | `unowned` | 1 while it holds keys of other groups' slots |
+//! | `unowned` | 1 while it holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
 //! | `planned` | the number of groups that its slots are yet to be divided into at bootstrap |
 //! | `revision`, `flushed` | see `shared.rs` |
 
@@ -29,6 +29,7 @@ pub(super) fn is_known(name: &[u8]) -> bool {
 pub(super) struct Partition {
     slots: SlotRange,
     has_unowned_keys: bool,
+    allows_drop: bool,
 }
 
 /// A row with a number; 0 removes it.
@@ -69,7 +70,21 @@ impl Catalog {
         self.partition.is_some_and(|one| one.has_unowned_keys)
     }
 
-    /// Whether a key of the keyspace is one of those.
+    /// Whether each replica drops those keys at its own pace.
+    #[inline]
+    pub fn allows_drop(&self) -> bool {
+        self.partition.is_some_and(|one| one.allows_drop)
+    }
+
+    /// The slots whose keys are the same on all replicas.
+    pub fn compared_slots(&self) -> SlotRange {
+        match self.allows_drop() {
+            true => self.slots(),
+            false => SlotRange::ALL,
+        }
+    }
+
+    /// Whether a key of the keyspace belongs to another group.
     #[inline]
     pub fn is_unowned(&self, key: &[u8]) -> bool {
         self.has_unowned_keys() && !self.slots().contains(slot_of(key))
@@ -130,6 +145,7 @@ impl Catalog {
                 end: end as u16,
             },
             has_unowned_keys: self.number(UNOWNED) > 0,
+            allows_drop: self.number(UNOWNED) > 1,
         }))
     }
 }
@@ -138,6 +154,11 @@ impl Change {
     /// Has a new cluster divide itself into `groups` groups.
     pub fn planning(groups: u16) -> Change {
         change([(END, SlotRange::ALL.end), (PLANNED, groups)])
+    }
+
+    /// The replicas may drop the keys of other groups.
+    pub fn allowing_drop() -> Change {
+        change([(UNOWNED, 2)])
     }
 
     /// The keys of other groups are dropped.

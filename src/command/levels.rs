@@ -5,7 +5,7 @@ use crate::resp::{Args, Error};
 
 use super::families::connection::session;
 use super::families::scripting::KEEP;
-use super::partition::{DROPPED, RELEASE};
+use super::partition::{ALLOW_DROP, RELEASE};
 use super::resolve::resolve;
 use super::spec::{Flags, Group, Keys, Reach, Spec};
 use super::transaction::{CATALOG, REFUSED};
@@ -40,7 +40,7 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         // down, nobody could lower the minimum or revoke a password.
         CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
         // No client's writes.
-        RELEASE..=DROPPED | KEEP | REFUSED => Durability::Low,
+        RELEASE..=ALLOW_DROP | KEEP | REFUSED => Durability::Low,
         _ => minimum,
     }
 }

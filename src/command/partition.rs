@@ -13,9 +13,11 @@ pub const RELEASE: u16 = 550;
 /// `__acquire slot`: the new group serves them. It stands for a fork entry.
 pub const ACQUIRE: u16 = 551;
 /// `__drop end slice`: silently removes other groups' keys from a slice of the keyspace, and returns the number of keys
-/// visited. It fails unless the group's slots end at `end`.
+/// visited. It fails unless the group's slots end at `end`. Only logged at cluster version 2.
 pub const DROP: u16 = 552;
-/// `__dropped end`: notes that all of them are gone, on the same condition.
+/// `__allowdrop end`: has every shard remove them in the background, on the same condition.
+pub const ALLOW_DROP: u16 = 557;
+/// `__dropped end`: notes that all of them are gone, on the same condition. A shard first completes its removal.
 pub const DROPPED: u16 = 556;
 /// `__weigh slice`: a string from each shard, with the slot (`u16`) and the bytes (`u64`) of each key in a slice.
 pub const WEIGH: u16 = 553;
@@ -55,6 +57,11 @@ pub(super) const SPECS: &[Spec] = &[
         ..spec(DROP, "__drop", 3, Route::WriteAll(Combine::Sum))
     },
     Spec {
+        handler: Some(allow_drop),
+        version: version::THIRD,
+        ..spec(ALLOW_DROP, "__allowdrop", 2, ON_CATALOG)
+    },
+    Spec {
         handler: Some(dropped),
         ..spec(DROPPED, "__dropped", 2, ON_CATALOG)
     },
@@ -73,7 +80,7 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 pub(super) fn is_of_partition(spec: &Spec) -> bool {
-    (RELEASE..=DROPPED).contains(&spec.id)
+    (RELEASE..=ALLOW_DROP).contains(&spec.id)
 }
 
 fn number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
@@ -93,6 +100,14 @@ fn named_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error
         true => Ok(slots),
         false => Err(Error::fixed("ERR the group has split again")),
     }
+}
+
+fn allow_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    named_slots(context, args)?;
+    if context.latest_catalog().has_unowned_keys() {
+        context.change_catalog(Change::allowing_drop())?;
+    }
+    Ok(Reply::Ok)
 }
 
 fn dropped<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

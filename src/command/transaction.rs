@@ -268,7 +268,8 @@ fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let digest = context.keyspace.digest();
+    let slots = context.latest_catalog().compared_slots();
+    let digest = context.keyspace.digest_within(slots);
     Ok(match context.shards {
         1 => Reply::Raw(format!("+{digest}\r\n").into_bytes().into()),
         _ => Reply::bulk_owned(digest.to_bytes()),

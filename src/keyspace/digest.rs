@@ -4,6 +4,7 @@
 //! go, it is taken part by part, each at a position of the log of its own: a part is a slice of the
 //! order of scans, which is the same on every node however many shards the keys are spread over.
 
+use crate::slot::{SlotRange, slot_of};
 use crate::value::Digest;
 use crate::value::chunk::{self, Record};
 
@@ -65,9 +66,15 @@ impl Keyspace {
     /// Digest of every entry, those past their expiry but not yet removed included: it depends on
     /// the log alone, not on the time. Digests of shards add up. O(bytes of the keyspace).
     pub fn digest(&self) -> Digest {
+        self.digest_within(SlotRange::ALL)
+    }
+
+    /// As [`Keyspace::digest`], of the keys in `slots`.
+    pub fn digest_within(&self, slots: SlotRange) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         for (db, database) in self.databases.iter().enumerate() {
-            for entry in database.table().iter() {
+            let entries = database.table().iter();
+            for entry in entries.filter(|entry| is_within(*entry, slots)) {
                 digest += digest_of_entry(db as u8, entry, &mut bytes);
             }
         }
@@ -84,14 +91,17 @@ impl Keyspace {
         }
     }
 
-    /// Digest of the entries of a slice, for replicas that compare. The digests of all slices of a cut
+    /// Digest of the entries of a slice in `slots`, for replicas that compare. The digests of all slices of a cut
     /// add up to that of [`OrderSlice::WHOLE`] at the same `turn`, any number: of a large value it
     /// says which part counts. O(bytes of the slice + a segment of each table). Changes nothing.
-    pub fn digest_of(&mut self, slice: OrderSlice, turn: u64) -> Digest {
+    pub fn digest_of(&mut self, slice: OrderSlice, slots: SlotRange, turn: u64) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         let (first, last) = slice.places();
         for (db, database) in self.databases.iter_mut().enumerate() {
             database.table.each_between(first, last, |mut entry| {
+                if !is_within(entry.look(), slots) {
+                    return;
+                }
                 let expires_at_ms = entry.look().expires_at_ms();
                 digest += entry.change(|entry| {
                     entry.lend(|key, value| {
@@ -102,6 +112,10 @@ impl Keyspace {
         }
         digest
     }
+}
+
+fn is_within(entry: EntryRef<'_>, slots: SlotRange) -> bool {
+    slots == SlotRange::ALL || slots.contains(slot_of(entry.key()))
 }
 
 fn digest_of_entry(db: u8, entry: EntryRef<'_>, bytes: &mut Vec<u8>) -> Digest {
@@ -138,7 +152,7 @@ mod tests {
     fn slices_add_up_however_they_are_cut() {
         for keys in [0, 1, 10, 5000] {
             let mut keyspace = filled(keys);
-            let whole = keyspace.digest_of(OrderSlice::WHOLE, 3);
+            let whole = keyspace.digest_of(OrderSlice::WHOLE, SlotRange::ALL, 3);
             assert_eq!(whole.entries(), keys);
             for cuts in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
@@ -147,7 +161,7 @@ mod tests {
                     let finer = u8::from(slices % 3 == 1 && cuts > 0);
                     let slice = OrderSlice::beginning_at(at, cuts + finer);
                     assert_eq!(OrderSlice::of_code(slice.code()), Some(slice));
-                    sum += keyspace.digest_of(slice, 3);
+                    sum += keyspace.digest_of(slice, SlotRange::ALL, 3);
                     start = slice.end();
                     slices += 1;
                 }
@@ -163,7 +177,7 @@ mod tests {
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
             slices
                 .iter()
-                .map(|one| keyspace.digest_of(*one, 3))
+                .map(|one| keyspace.digest_of(*one, SlotRange::ALL, 3))
                 .collect()
         };
         let before = digests(&mut keyspace);

@@ -44,6 +44,7 @@ pub use digest::OrderSlice;
 pub use entry::{Clock, Entry, EntryRef, Marks};
 pub use image::Slice;
 pub use lent::Lent;
+pub use partition::DropCursor;
 pub use prefetch::AHEAD;
 pub use propagation::Propagated;
 pub use table::{Hash64, SCAN_ORDER_BITS, Table};

@@ -40,6 +40,21 @@ pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 /// Keys that one step of a walk over the keyspace visits, at most: about a millisecond.
 pub const WALK_KEYS_MAX: u64 = 2000;
 
+/// Keys that one step of the drop after a split visits: about 50 us, which a request may have to wait.
+pub const DROP_STEP_KEYS: usize = 256;
+
+/// The time that the drop takes for a key that it visits, about.
+pub const DROP_KEY_NS: u64 = 200;
+
+/// The drop takes one part in this many of a shard's time.
+pub const DROP_SHARE: u32 = 4;
+
+/// The longest that a shard drops keys without a pause, to catch up with that share.
+pub const DROP_CATCH_UP_US_MAX: u64 = 500;
+
+/// How often a leader checks whether the replicas have finished the drop.
+pub const DROP_POLL_MS: u64 = 10;
+
 /// How long `RAFT SPLIT` waits for one of its conditions, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 

@@ -1,5 +1,6 @@
 //! Commands over several shards: keys are lent and come home, or every shard runs its part.
 
+use crate::command::partition::DROPPED;
 use crate::command::{
     CATALOG, Combine, Reach, Rng, Route, combined, each_place, mutation, run_owned,
 };
@@ -187,6 +188,9 @@ impl Shard {
         }
         // A lent key would be missed, or would come home after a flush.
         if !self.lent.is_empty() {
+            return Step::Stalled;
+        }
+        if command.spec.id == DROPPED && !self.finish_drop(host) {
             return Step::Stalled;
         }
         if self.id != 0 {

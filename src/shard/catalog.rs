@@ -8,6 +8,7 @@ use crate::resp::{Args, Reply};
 use crate::value::chunk::{ChunkReader, Record};
 
 use super::execute::Host;
+use super::unowned::DropProgress;
 use super::worker::Shard;
 
 /// Adds the numbers of keys that a chunk announces before its first entry. Returns whether it has an entry.
@@ -84,6 +85,9 @@ impl Shard {
             let (before, after) = (self.catalog.slots(), catalog.slots());
             if before != after {
                 host.slots_changed((version, self.id), before, after);
+            }
+            if before != after || !catalog.allows_drop() {
+                self.drop_progress = DropProgress::default();
             }
             self.catalog = catalog;
         }

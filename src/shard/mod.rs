@@ -34,6 +34,7 @@ mod plan;
 mod reads;
 mod replace;
 mod router;
+mod unowned;
 mod wait;
 mod waiting;
 mod worker;

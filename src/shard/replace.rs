@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::checkpoint::{SnapshotPart, SnapshotReader};
 
 use super::execute::Host;
+use super::unowned::DropProgress;
 use super::worker::Shard;
 
 /// What a turn of the replacement came to.
@@ -32,6 +33,7 @@ impl Shard {
         self.replacing = true;
         // Its checkpoint was given up: the one that comes is newer.
         self.capture = None;
+        self.drop_progress = DropProgress::default();
         drop(self.keyspace.take());
     }
 

@@ -13,6 +13,7 @@ use hashbrown::HashSet;
 
 use crate::catalog::Catalog;
 use crate::clock;
+use crate::command::partition::DROPPED;
 use crate::command::{
     Confinement, Context, Reach, Rng, Spec, by_id, custom, each_place, is_refused_by_replica,
     mutation,
@@ -33,6 +34,7 @@ use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
 use super::pieces::{Pieces, Results};
 use super::reads::HeldRead;
 use super::router::Fences;
+use super::unowned::DropProgress;
 use super::waiting::Waiting;
 
 /// One shard.
@@ -78,6 +80,7 @@ pub struct Shard {
     /// Keys that were looked at when room was to be made.
     pool: Pool,
     compaction: Compaction,
+    pub(super) drop_progress: DropProgress,
     pub(super) capture: Option<Capture>,
     /// The outcome of a capture that ended while it caught up, until the core collects it.
     pub(super) capture_end: Option<Result<(), String>>,
@@ -151,6 +154,7 @@ impl Shard {
             waiting: Waiting::default(),
             pool: Pool::default(),
             compaction: Compaction::default(),
+            drop_progress: DropProgress::default(),
             capture: None,
             capture_end: None,
             replacing: false,
@@ -273,7 +277,8 @@ impl Shard {
             return false;
         }
         let begun = Instant::now();
-        let mut digest = self.keyspace.digest_of(slice, index);
+        let slots = self.catalog.compared_slots();
+        let mut digest = self.keyspace.digest_of(slice, slots, index);
         if self.id == 0 {
             digest += self.catalog.digest();
         }
@@ -318,7 +323,8 @@ impl Shard {
 
     /// Moves keys together where much memory is free between them. About 0.1 ms for each of `parts`.
     pub fn compact(&mut self, now_ms: u64, parts: usize) {
-        if !self.is_lent() && !self.replacing {
+        // A drop would free what was moved, and leave new holes.
+        if !self.is_lent() && !self.replacing && !self.catalog.allows_drop() {
             self.keyspace
                 .compact(&mut self.compaction, now_ms, parts, allocator::is_sparse);
         }
@@ -448,6 +454,9 @@ impl Shard {
                 let Some((head, spec)) = self.decode(bytes) else {
                     return false;
                 };
+                if spec.id == DROPPED && !self.finish_drop(host) {
+                    return false;
+                }
                 let place = (self.cursor.ordinal, self.cursor.writes);
                 let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
                 match self

@@ -104,6 +104,7 @@ impl<F: Front> Core<F> {
             busy |= self.engine.expire_turn();
             busy |= self.engine.capture_turn(&mut self.front, &self.parker);
             busy |= self.engine.scan_slot();
+            busy |= self.engine.drop_turn();
             busy |= self.engine.replace_turn(&mut self.front, &self.parker);
             busy |= self.front.resume(&self.ring, &mut self.engine);
             if self.engine.take_open() {

@@ -6,7 +6,7 @@ use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::groups::Forwarded;
-use crate::shard::Forward;
+use crate::shard::{Forward, Shard};
 
 impl Engine {
     /// Hands the turn's commands for other groups to the Raft core.
@@ -98,9 +98,27 @@ impl Engine {
         }
     }
 
+    /// Continues to drop the keys of other groups. Returns whether that took time.
+    #[inline]
+    pub(super) fn drop_turn(&mut self) -> bool {
+        let has_run = self.shard.as_mut().is_some_and(Shard::drop_turn);
+        if has_run {
+            self.report_clean_slots();
+        }
+        has_run
+    }
+
+    fn report_clean_slots(&self) {
+        if let Some(shard) = &self.shard {
+            let usage = &self.out.partition.usage;
+            usage.set_clean_slots(shard.id(), shard.clean_slots());
+        }
+    }
+
     /// About ten times a second.
     pub(super) fn tick_groups(&mut self) {
         self.report_usage();
+        self.report_clean_slots();
         let Some(raft) = &self.raft else {
             return;
         };

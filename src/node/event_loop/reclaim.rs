@@ -55,6 +55,7 @@ impl Engine {
         }
         self.expire_logged();
         self.scan_slot();
+        self.drop_turn();
         self.fill_holes(1);
     }
 

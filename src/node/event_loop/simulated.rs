@@ -156,7 +156,8 @@ impl Running {
                 if shard.backlog() > 0 || !shard.is_free() {
                     return None;
                 }
-                sum += shard.keyspace().digest();
+                let slots = shard.catalog().compared_slots();
+                sum += shard.keyspace().digest_within(slots);
             }
             if engine
                 .raft
@@ -320,6 +321,7 @@ impl<W: Wires> SimulatedCore<W> {
         busy |= engine.expire_turn();
         busy |= engine.capture_turn(wires, &self.parker);
         busy |= engine.scan_slot();
+        busy |= engine.drop_turn();
         busy |= engine.replace_turn(wires, &self.parker);
         busy |= wires.resume(engine);
         if engine.take_open() {

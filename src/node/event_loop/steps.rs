@@ -177,6 +177,7 @@ impl Engine {
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.waits_for())
             .chain(self.next_slice_in())
+            .chain(self.shard.as_ref().and_then(Shard::next_drop_in))
             .min();
         sooner.map_or(longest, |sooner| sooner.min(longest))
     }

@@ -5,6 +5,7 @@
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | what speaks against a split, and what `FORCE` overrides |
 //! | `upkeep` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
+//! | `unowned` | has the replicas drop the keys of other groups |
 //! | `gossip` | keeps the map of the groups current |
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
@@ -25,6 +26,7 @@
 //! | 83 difference | an inventory | a change of the catalog |
 //! | 84 mirror | revision u64 | nothing, once it is applied |
 //! | 85 objections | | why a split needs `FORCE`, or nothing |
+//! | 86 clean slots | | start u16 and end u16 of its slots, or nothing while it has keys outside them |
 
 mod calls;
 mod forwarder;
@@ -74,6 +76,7 @@ const ACKS: u8 = 82;
 const DIFFERENCE: u8 = 83;
 const MIRROR: u8 = 84;
 const OBJECTIONS: u8 = 85;
+const CLEAN_SLOTS: u8 = 86;
 
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -266,6 +269,7 @@ impl Partitioner for Groups {
             DIFFERENCE => now(self.serve_difference(&body)),
             MIRROR => Box::pin(self.serve_mirror(body)),
             OBJECTIONS => now(done(self.objection().unwrap_or_default().as_bytes())),
+            CLEAN_SLOTS => now(self.serve_clean_slots()),
             _ => now(rpc::text("request type not supported by this version")),
         }
     }

@@ -1,32 +1,44 @@
-//! Dropping the keys that a split has left in the wrong group.
+//! The leader's part in dropping the keys that a split has left in the wrong group.
+//!
+//! One log entry allows the drop, and each replica then does it by itself (`shard/unowned.rs`). A second one ends it.
+//! A replica applies nothing after that until it is done, so the leader first waits for the members.
 
-use crate::command::partition::{DROP, DROPPED};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use crate::catalog::version;
+use crate::command::partition::{ALLOW_DROP, DROP, DROPPED};
 use crate::error::Unavailable;
-use crate::limits::SPLIT_WAIT_MS;
-use crate::raft::ChangeError;
+use crate::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::node::cluster::rpc;
+use crate::node::cluster::view::address_of;
+use crate::raft::{ChangeError, MemberState};
 use crate::resp::owned::Reply;
+use crate::rt::{self, net};
+use crate::slot::SlotRange;
 
-use super::Groups;
 use super::walk::Walk;
+use super::{CLEAN_SLOTS, Groups, done};
+
+const POLL: Duration = Duration::from_millis(DROP_POLL_MS);
+
+fn encode(slots: SlotRange) -> Vec<u8> {
+    [slots.start.to_le_bytes(), slots.end.to_le_bytes()].concat()
+}
 
 impl Groups {
     /// Drops the keys outside this group's slots, which end at `end`. No key is dropped before the first call.
     pub(super) async fn drop_unowned(&self, end: u16) -> Result<(), ChangeError> {
         // The commands name `end`, and do nothing after a later split: a new leader's catalog may be outdated.
         let (term, named) = (self.group().standing().term, end.to_string());
-        let mut walk = Walk::new();
-        while let Some(slice) = walk.slice() {
-            self.check_term(term)?;
-            match self
-                .run(
-                    DROP,
-                    &[named.as_bytes(), slice.code().to_string().as_bytes()],
-                )
-                .await?
-            {
-                Reply::Int(keys) => walk.advance(keys as u64),
-                _ => return Err(ChangeError::Late("unexpected reply".into())),
-            }
+        if self.catalog().version() >= version::THIRD {
+            self.run(ALLOW_DROP, &[named.as_bytes()]).await?;
+            let start = self.catalog().slots().start;
+            self.await_clean(SlotRange { start, end }, term).await?;
+        } else {
+            self.drop_through_log(&named, term).await?;
         }
         self.run(DROPPED, &[named.as_bytes()]).await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
@@ -35,6 +47,61 @@ impl Groups {
             "split complete: this group serves slots {}, and holds no other keys",
             self.catalog().slots()
         );
+        Ok(())
+    }
+
+    /// Waits until this node has no keys outside `slots`. The other members then get as long again, or
+    /// [`SPLIT_WAIT_MS`] if that is more.
+    async fn await_clean(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
+        let begun = Instant::now();
+        while self.usage.borrow().clean_slots() != Some(slots) {
+            self.check_term(term)?;
+            if self.has_stopped() || self.catalog().slots() != slots {
+                return Err(ChangeError::Late("the drop was interrupted".into()));
+            }
+            rt::sleep(POLL).await;
+        }
+        let deadline = Instant::now() + begun.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
+        while Instant::now() < deadline && self.is_member_dropping(slots).await {
+            self.check_term(term)?;
+            rt::sleep(POLL).await;
+        }
+        self.check_term(term)
+    }
+
+    /// Whether another member answers that it still has keys outside `slots`.
+    async fn is_member_dropping(&self, slots: SlotRange) -> bool {
+        let state = self.group().state();
+        let is_dropping = async |one: &MemberState| {
+            let (address, request) = (address_of(&one.member), self.request(CLEAN_SLOTS));
+            let call = self.rpc().transport.call(&address, request.freeze());
+            let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+            let answer = answer.and_then(Result::ok);
+            let clean = answer.as_deref().and_then(rpc::done);
+            clean.is_some_and(|clean| clean != encode(slots))
+        };
+        let others = state.members.iter().filter(|one| {
+            one.is_reachable && !one.member.is_witness && one.member.id != state.node_id
+        });
+        join_all(others.map(is_dropping)).await.contains(&true)
+    }
+
+    pub(super) fn serve_clean_slots(&self) -> Bytes {
+        let slots = self.usage.borrow().clean_slots();
+        done(&slots.map(encode).unwrap_or_default())
+    }
+
+    /// At cluster version 2: one log entry for each slice of the keyspace.
+    async fn drop_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
+        let mut walk = Walk::new();
+        while let Some(slice) = walk.slice() {
+            self.check_term(term)?;
+            let slice = slice.code().to_string();
+            match self.run(DROP, &[end.as_bytes(), slice.as_bytes()]).await? {
+                Reply::Int(keys) => walk.advance(keys as u64),
+                _ => return Err(ChangeError::Late("unexpected reply".into())),
+            }
+        }
         Ok(())
     }
 

@@ -1,11 +1,13 @@
 //! What the cores of a node report for partitioning: the size of their shards, and what clients do that a split would
 //! change.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::clock;
 use crate::limits::{USE_NAMES_MAX, USE_RECENT_MS};
 use crate::metrics::Fields;
+use crate::slot::SlotRange;
 use crate::sync::Mutex;
 
 /// The ways in which a split affects a command.
@@ -33,6 +35,8 @@ pub struct Usage(Arc<Mutex<Sums>>);
 #[derive(Default)]
 struct Sums {
     cores: Vec<CoreState>,
+    /// By shard: its slots, if it has no keys outside them.
+    clean_slots: BTreeMap<usize, Option<SlotRange>>,
     tallies: [Tally; USES.len()],
 }
 
@@ -134,6 +138,18 @@ impl Usage {
         for name in ended {
             sums.tallies[Use::PerGroup as usize].note_name(name);
         }
+    }
+
+    pub fn set_clean_slots(&self, shard: usize, slots: Option<SlotRange>) {
+        self.0.lock().clean_slots.insert(shard, slots);
+    }
+
+    /// The slots that all shards serve, if none has keys outside them.
+    pub fn clean_slots(&self) -> Option<SlotRange> {
+        let sums = self.0.lock();
+        let mut shards = sums.clean_slots.values();
+        let first = *shards.next()?;
+        first.filter(|_| shards.all(|slots| *slots == first))
     }
 
     #[cold]

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use crate::catalog::Catalog;
 use crate::command::golden::grammar::{COLLECTIONS, STRINGS, draw, with_args};
+use crate::command::partition::{ALLOW_DROP, RELEASE};
 use crate::command::{EXEC, Keys, Reach, Rng, Route, Spec, VERSION};
-use crate::command::{by_name, each_place, mutation, write_watched};
+use crate::command::{by_id, by_name, each_place, mutation, write_watched};
 use crate::keyspace::{OrderSlice, Slice};
 use crate::resp::{Args, Protocol};
 use crate::session::Watched;
@@ -354,7 +355,13 @@ impl Author {
 
     pub(super) fn push(&mut self, db: u8, words: &[String]) -> u64 {
         let number = self.next_number();
-        let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
+        let name = words[0].to_lowercase();
+        let internal = || {
+            (RELEASE..=ALLOW_DROP)
+                .filter_map(by_id)
+                .find(|spec| spec.name == name)
+        };
+        let spec = by_name(name.as_bytes()).or_else(internal).unwrap();
         let read = !matches!(spec.route, Route::Write | Route::WriteAll(_));
         let plain = self.plain && !read;
         let out = if read {

@@ -14,7 +14,7 @@ use super::node::Node;
 use super::{run_as_one, run_seeds};
 
 /// The digest of what the newest checkpoint holds.
-fn digest_of(store: &Store, shards: usize) -> Digest {
+pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
     let keyspaces: Vec<_> = (0..shards).map(|_| Mutex::new(Keyspace::new(1))).collect();
     let sink = |shard: usize| {
         let keyspace = &keyspaces[shard];
@@ -32,7 +32,7 @@ fn digest_of(store: &Store, shards: usize) -> Digest {
 }
 
 /// It shares the id of the delivery `before` it, so that the ids stay in order.
-fn capturing(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
+pub(super) fn capturing(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
         id: before.id,
         index: before.index,

@@ -11,6 +11,7 @@ mod author;
 mod capture;
 mod node;
 mod replace;
+mod unowned;
 mod waiting;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};

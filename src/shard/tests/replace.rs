@@ -12,7 +12,7 @@ use super::node::Node;
 use super::{run_as_one, run_seeds};
 
 /// A checkpoint of these chunks, on its way to `shards` shards. The store has to stay meanwhile.
-fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> SnapshotReader {
+pub(super) fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> SnapshotReader {
     let writer = store.begin(Origin::default()).unwrap();
     let feeder = writer.feeder();
     block_on(async {
@@ -25,7 +25,7 @@ fn supply(store: &Store, chunks: Vec<Vec<u8>>, shards: usize) -> SnapshotReader 
 }
 
 /// The delivery that puts a checkpoint at `index` in place of what the shards hold.
-fn replacing(id: u64, index: u64, supply: SnapshotReader) -> Arc<Delivery> {
+pub(super) fn replacing(id: u64, index: u64, supply: SnapshotReader) -> Arc<Delivery> {
     Arc::new(Delivery {
         id,
         index,

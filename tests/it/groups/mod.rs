@@ -2,6 +2,7 @@
 //!
 //! - `splits`: `RAFT SPLIT` under load and with kills; when it is refused.
 //! - `objections`: when a split needs `FORCE`.
+//! - `unowned`: how the keys of the other group are dropped after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 
@@ -9,6 +10,7 @@ mod bootstrap;
 mod commands;
 mod objections;
 mod splits;
+mod unowned;
 
 use crate::kit::{Cluster, Connection, Value, shown};
 

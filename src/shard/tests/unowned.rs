@@ -1,0 +1,160 @@
+//! Replicas that drop the keys of other groups at different paces agree, and so do their checkpoints.
+
+use crate::checkpoint::{Origin, Store};
+use crate::shard::{Captured, Shard};
+use crate::slot::slot_of;
+use crate::sync::block_on;
+
+use super::author::{Author, words};
+use super::capture::{capturing, digest_of};
+use super::node::Node;
+use super::replace::{replacing, supply};
+use super::{Script, run_seeds};
+
+const KEYS: usize = 6000;
+
+/// The index of the entry that allows the drop.
+const ALLOWED: usize = 3;
+
+fn log(author: &mut Author, commands: impl IntoIterator<Item = (u8, String)>) {
+    for (db, line) in commands {
+        author.push(db, &words(&line));
+    }
+    author.end_part(0..author.payload.len());
+    author.end_delivery();
+}
+
+/// A log that fills three databases, gives half of the slots away, and allows the drop.
+fn allowing(seed: u64, shards: usize) -> Author {
+    let mut author = Author::new(seed, shards);
+    let set = |n: usize| ([0, 1, 15][n % 3], format!("SET key:{n} v"));
+    log(&mut author, (0..KEYS).map(set));
+    log(&mut author, [(0, "__release 8192".into())]);
+    log(&mut author, [(0, "__allowdrop 8192".into())]);
+    author
+}
+
+/// Runs the first `count` deliveries, as far as `node` has not.
+fn run(node: &mut Node, script: &Script, count: usize) {
+    node.run(&Script {
+        shards: script.shards,
+        deliveries: script.deliveries[..count].to_vec(),
+        checks: script.checks.clone(),
+        row: Vec::new(),
+    });
+}
+
+fn keys(node: &Node) -> usize {
+    let databases = |shard| Shard::keyspace(shard).databases();
+    let all = node.shards.iter().flat_map(databases);
+    all.map(|database| database.len()).sum()
+}
+
+fn owned_keys() -> usize {
+    let is_owned = |n: &usize| slot_of(format!("key:{n}").as_bytes()) < 8192;
+    (0..KEYS).filter(is_owned).count()
+}
+
+fn step(node: &mut Node) {
+    node.shards.iter_mut().for_each(Shard::drop_step);
+}
+
+#[test]
+fn nothing_is_dropped_until_the_log_allows_it() {
+    let (script, ..) = allowing(0, 2).end();
+    let mut node = Node::new(0, 2);
+    run(&mut node, &script, ALLOWED - 1);
+    assert!(!node.shards.iter_mut().any(Shard::drop_turn));
+    run(&mut node, &script, ALLOWED);
+    assert_eq!((keys(&node), node.shards[1].clean_slots()), (KEYS, None));
+    while node.shards.iter().any(|one| one.clean_slots().is_none()) {
+        node.shards.iter_mut().for_each(|one| _ = one.drop_turn());
+    }
+    assert_eq!(keys(&node), owned_keys());
+}
+
+#[test]
+fn replicas_agree_however_much_each_has_dropped() {
+    run_seeds(0..3, [1, 2, 4], |seed, shards| {
+        let mut author = allowing(seed, shards);
+        for round in 0..9 {
+            let commands = (0..30).flat_map(|n| {
+                let key = format!("key:{}", round * 90 + n * 3);
+                let script = "return(redis.pcall('append','key:0',redis.pcall('dbsize')))";
+                [format!("APPEND {key} w"), format!("EVAL {script} 1 {key}")]
+            });
+            log(&mut author, commands.map(|line| (0, line)));
+        }
+        log(&mut author, [(0, "__dropped 8192".into())]);
+        let (script, reference, digest) = author.end();
+        let mut node = Node::new(seed, shards);
+        for count in ALLOWED..script.deliveries.len() {
+            run(&mut node, &script, count);
+            if count % 3 == 0 {
+                step(&mut node);
+            }
+        }
+        assert!((owned_keys() + 1..KEYS).contains(&keys(&node)));
+        run(&mut node, &script, script.deliveries.len());
+        assert_eq!((keys(&node), node.digest()), (owned_keys(), digest));
+        assert_eq!(node.replies.1, reference.1, "the same digests on the way");
+    });
+}
+
+#[test]
+fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
+    run_seeds(0..2, [1, 2, 4], |seed, shards| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let mut author = allowing(seed, shards);
+        for _ in 0..3 {
+            log(&mut author, [(0, "INCR {b}".into())]);
+        }
+        let (script, ..) = author.end();
+        let mut node = Node::new(seed, shards);
+        for count in ALLOWED..=script.deliveries.len() {
+            run(&mut node, &script, count);
+            let (last, expected) = (&script.deliveries[count - 1], node.digest());
+            block_on(store.idle());
+            let origin = Origin {
+                index: last.index,
+                ..Origin::default()
+            };
+            let writer = store.begin(origin).unwrap();
+            (0..shards).for_each(|shard| node.give(shard, capturing(&writer, last)));
+            step(&mut node);
+            assert_ne!(node.digest(), expected);
+            for shard in &mut node.shards {
+                while shard.is_capturing() {
+                    if let Captured::End(result) = shard.capture_turn(4096) {
+                        result.unwrap();
+                    }
+                }
+            }
+            block_on(writer.finish()).unwrap();
+            assert_eq!(digest_of(&store, shards), expected, "at {count}");
+        }
+    });
+}
+
+#[test]
+fn a_shard_that_is_done_starts_again_with_the_keys_of_a_checkpoint() {
+    run_seeds(0..1, [1, 2, 4], |seed, shards| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let mut author = allowing(seed, shards);
+        log(&mut author, [(0, "INCR {b}".into())]);
+        let image = author.image();
+        log(&mut author, [(0, "__dropped 8192".into())]);
+        let (mut script, _, digest) = author.end();
+        let missed = &mut script.deliveries[ALLOWED];
+        *missed = replacing(missed.id, missed.index, supply(&store, image, shards));
+        let mut node = Node::new(seed, shards);
+        run(&mut node, &script, ALLOWED);
+        while keys(&node) > owned_keys() {
+            step(&mut node);
+        }
+        node.run(&script);
+        assert_eq!((keys(&node), node.digest()), (owned_keys() + 1, digest));
+    });
+}

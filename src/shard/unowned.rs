@@ -1,0 +1,87 @@
+//! Drops the keys of other groups in the background, between `__allowdrop` and `__dropped` in the log.
+//!
+//! Replicas go at their own pace. They cannot diverge by it:
+//! - Nothing in the log reaches such a key. A command that names one is turned away (`partition.rs`), and scripts and
+//!   custom commands are held to their slots. `DBSIZE` counts them, but no write can depend on its reply.
+//! - Digests leave them out meanwhile.
+//! - `__dropped` waits until the shard is done, so no later state has any.
+//!
+//! The cursor is not stored. A shard that loads a checkpoint scans what that still has.
+
+use std::time::{Duration, Instant};
+
+use crate::keyspace::DropCursor;
+use crate::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_SHARE, DROP_STEP_KEYS};
+use crate::slot::SlotRange;
+
+use super::execute::Host;
+use super::worker::Shard;
+
+/// How far a shard has come with the drop that its catalog allows.
+#[derive(Default)]
+pub(super) struct DropProgress {
+    cursor: DropCursor,
+    /// When the next step is due; `None` before the first.
+    due: Option<Instant>,
+}
+
+impl Shard {
+    /// Whether it may drop keys, and has not finished.
+    #[inline]
+    pub(super) fn is_dropping(&self) -> bool {
+        self.catalog.allows_drop() && !self.drop_progress.cursor.is_at_end()
+    }
+
+    /// The slots that it serves, if it has no keys outside them.
+    pub fn clean_slots(&self) -> Option<SlotRange> {
+        let is_clean = !self.catalog.has_unowned_keys() || self.drop_progress.cursor.is_at_end();
+        is_clean.then(|| self.catalog.slots())
+    }
+
+    /// The time until the next step; `None` without a drop, or while something else has to go first.
+    #[inline]
+    pub fn next_drop_in(&self) -> Option<Duration> {
+        if !self.is_dropping() || self.is_lent() || self.replacing || self.is_capture_behind() {
+            return None;
+        }
+        let remaining = |due: Instant| due.saturating_duration_since(Instant::now());
+        Some(self.drop_progress.due.map_or(Duration::ZERO, remaining))
+    }
+
+    /// Takes a step if one is due, and more if it is overdue. Returns whether it did.
+    #[inline]
+    pub fn drop_turn(&mut self) -> bool {
+        if self.next_drop_in() != Some(Duration::ZERO) {
+            return false;
+        }
+        let begun = Instant::now();
+        let late = begun.saturating_duration_since(self.drop_progress.due.unwrap_or(begun));
+        let budget = (late / DROP_SHARE).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
+        self.drop_step();
+        let step = begun.elapsed().max(Duration::from_micros(1));
+        while self.next_drop_in().is_some() && begun.elapsed() + step < budget {
+            self.drop_step();
+        }
+        self.drop_progress.due = Some(Instant::now() + step * (DROP_SHARE - 1));
+        true
+    }
+
+    /// Drops the remaining keys without pauses. Returns false if the turn is over first.
+    #[cold]
+    pub(super) fn finish_drop(&mut self, host: &mut impl Host) -> bool {
+        while self.is_dropping() {
+            self.drop_step();
+            host.charge(DROP_STEP_KEYS as u64 * DROP_KEY_NS);
+            if host.is_turn_over() {
+                self.interrupted = true;
+                return false;
+            }
+        }
+        true
+    }
+
+    pub(super) fn drop_step(&mut self) {
+        let (cursor, slots) = (&mut self.drop_progress.cursor, self.catalog.slots());
+        self.keyspace.drop_unowned(cursor, slots, DROP_STEP_KEYS);
+    }
+}
