@@ -46,8 +46,8 @@ pub const DROP_STEP_KEYS: usize = 256;
 /// The time that the drop takes for a key that it visits, about.
 pub const DROP_KEY_NS: u64 = 200;
 
-/// The drop takes one part in this many of a shard's time.
-pub const DROP_SHARE: u32 = 4;
+/// The drop takes one part in this many of a shard's time. All replicas drop at once, and may share CPUs.
+pub const DROP_SHARE: u32 = 16;
 
 /// The longest that a shard drops keys without a pause, to catch up with that share.
 pub const DROP_CATCH_UP_US_MAX: u64 = 500;
