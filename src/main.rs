@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use quorate::command;
-use quorate::config::{Config, Logging, Startup, VERSION};
+use quorate::config::{Config, Logging, Recovery, Startup, VERSION};
 use quorate::database;
 use quorate::embed::{self, Parts};
 use quorate::error::Fatal;
@@ -35,10 +35,7 @@ fn main() -> ExitCode {
     }
     let config = match Config::from_args_and_rename(&args, command::rename) {
         Ok(Startup::Run(config)) => config,
-        Ok(Startup::Recover {
-            config,
-            is_confirmed,
-        }) => return recover(&config, is_confirmed),
+        Ok(Startup::Recover { config, recovery }) => return recover(&config, &recovery),
         Ok(Startup::Print(text)) => {
             let _ = write!(io::stdout(), "{text}");
             return ExitCode::SUCCESS;
@@ -58,11 +55,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn recover(config: &Config, is_confirmed: bool) -> ExitCode {
+fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
     let recovered = Logging::install(config).and_then(|logging| {
         logging.keep();
         database::quiet_panics();
-        node::recover(config, is_confirmed)
+        node::recover(config, recovery)
     });
     match recovered {
         Ok(text) => {

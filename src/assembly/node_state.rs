@@ -81,6 +81,7 @@ impl NodeState {
         self.wake();
         self.replicaof
             .tell(leads, engine.source(), engine.cluster_version());
+        let serves = serves && engine.slots().count() > 0;
         if serves && let Some(request) = self.backups.tell(leads, engine.slots()) {
             // The send fails only if the scheduler has ended.
             engine.back_up(move |pipe| drop(request.send(pipe)));

@@ -46,7 +46,7 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
 }
 
 /// The cluster version that the file has, if it can be read. Blocks.
-pub(super) fn stored_version(directory: &Path) -> Option<u16> {
+pub fn stored_version(directory: &Path) -> Option<u16> {
     let text = fs::read_to_string(directory.join(FILE)).ok()?;
     text.trim().parse().ok()
 }

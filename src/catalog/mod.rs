@@ -44,6 +44,7 @@
 mod change;
 pub mod directory;
 mod dropped;
+mod handover;
 mod libraries;
 mod memory;
 mod partition;
@@ -67,6 +68,7 @@ use crate::value::{Digest, EncodingLimits};
 
 pub use change::{Change, Row};
 pub use dropped::Dropped;
+pub use handover::{Decision, Handover};
 pub use libraries::{Function, Library};
 pub use scripts::Script;
 pub use settings::{ScriptLimits, Undeclared, version_of_setting};

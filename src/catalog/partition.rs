@@ -7,21 +7,23 @@
 //! | `unowned` | 1 while it holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
 //! | `planned` | the number of groups that its slots are yet to be divided into at bootstrap |
 //! | `revision`, `flushed` | see `shared.rs` |
+//! | others | see `handover.rs` |
 
 use crate::slot::{SlotRange, slot_of};
 
 use super::{Catalog, Change, Row, Table, version};
 
-const START: &[u8] = b"start";
-const END: &[u8] = b"end";
-const RELEASED: &[u8] = b"released";
-const UNOWNED: &[u8] = b"unowned";
-const PLANNED: &[u8] = b"planned";
+pub(super) const START: &[u8] = b"start";
+pub(super) const END: &[u8] = b"end";
+pub(super) const RELEASED: &[u8] = b"released";
+pub(super) const UNOWNED: &[u8] = b"unowned";
+pub(super) const PLANNED: &[u8] = b"planned";
 pub(super) const REVISION: &[u8] = b"revision";
 pub(super) const FLUSHED: &[u8] = b"flushed";
 
 pub(super) fn is_known(name: &[u8]) -> bool {
     [START, END, RELEASED, UNOWNED, PLANNED, REVISION, FLUSHED].contains(&name)
+        || super::handover::is_known(name)
 }
 
 /// The rows that the request path needs.

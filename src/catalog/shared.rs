@@ -3,6 +3,8 @@
 //! Only the first group changes it, and counts each change in the row `revision`. Every other group *mirrors* it: its
 //! leader sends an inventory of its rows, gets the difference, and logs that. Scripts that `EVAL` has cached are each
 //! group's own, but `SCRIPT FLUSH` removes them everywhere: the row `flushed` is the revision of the last one.
+//!
+//! A forced recovery can rewind the first group. Its revision then jumps past every one that it may have had.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::partition::{self, FLUSHED, REVISION};
 use super::{Catalog, Change, Row, Script, Table};
+
+/// The revision jumps to the next multiple of this.
+const REVISION_JUMP: u64 = 1_000_000_000;
 
 fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
     match table {
@@ -27,6 +32,15 @@ impl Change {
     pub fn is_shared(&self) -> bool {
         let mut rows = self.rows.iter();
         !self.begins && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
+    }
+
+    /// Has the first group's revision jump past `revision`.
+    pub fn past_revision(revision: u64) -> Change {
+        let next = (revision / REVISION_JUMP + 1) * REVISION_JUMP;
+        Change {
+            begins: false,
+            rows: vec![partition::row(REVISION, next)],
+        }
     }
 
     /// The revision that a [difference](Catalog::difference) leads to.
@@ -49,7 +63,11 @@ impl Catalog {
 
     /// Has a change of the shared part in the first group raise the revision.
     pub(super) fn count_revision(&self, change: &mut Change) {
-        if self.is_partitioned() && self.slots().start == 0 && change.is_shared() {
+        if self.is_partitioned()
+            && self.slots().start == 0
+            && change.is_shared()
+            && change.row(REVISION).is_none()
+        {
             change
                 .rows
                 .push(partition::row(REVISION, self.revision() + 1));
@@ -109,6 +127,31 @@ impl Catalog {
         Some(change)
     }
 
+    /// The shared part with its revision.
+    pub fn shared_copy(&self) -> Change {
+        self.difference(&Change::default())
+    }
+
+    /// What replaces the shared part by another group's [copy](Catalog::shared_copy). `None` if that is older.
+    pub fn adopting(&self, copy: Change) -> Option<Change> {
+        let own = self.shared_rows();
+        let mut rows: Vec<Row> = own
+            .map(|(table, name, _)| Row::removed(table, name))
+            .collect();
+        (copy.revision() >= self.revision()).then(|| {
+            rows.extend(copy.rows);
+            Change {
+                begins: false,
+                rows,
+            }
+        })
+    }
+
+    /// Equal in groups whose shared parts are. O(bytes of the catalog).
+    pub fn shared_digest(&self) -> u64 {
+        xxh3_64(&self.inventory().to_bytes())
+    }
+
     fn shared_rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
         let rows = self.all_rows();
         rows.filter(|(table, name, value)| is_shared(*table, name, Some(value)))
@@ -162,5 +205,29 @@ mod tests {
         assert!(other.mirroring(0, stale).is_none());
         mirror(&first, &mut other);
         assert_eq!(other.scripts().0, 1);
+    }
+
+    #[test]
+    fn a_rewound_first_group_takes_a_newer_copy_and_outranks_all_others() {
+        let mut first = Catalog::default();
+        first.make(first.releasing(100).unwrap()).unwrap();
+        let mut other = first.clone();
+        other.make(other.acquiring(100)).unwrap();
+        keep(&mut first, "flushed", true);
+        let mut survivor = first.clone();
+        first.make(first.without_scripts()).unwrap();
+        keep(&mut first, "kept", true);
+        mirror(&first, &mut other);
+        assert!(other.adopting(survivor.shared_copy()).is_none());
+
+        let mut blind = survivor.clone();
+        survivor
+            .make(survivor.adopting(other.shared_copy()).unwrap())
+            .unwrap();
+        assert_eq!(survivor.shared_digest(), other.shared_digest());
+        assert_eq!(survivor.revision(), other.revision());
+        assert_ne!(blind.shared_digest(), other.shared_digest());
+        blind.make(Change::past_revision(blind.revision())).unwrap();
+        mirror(&blind, &mut other);
     }
 }

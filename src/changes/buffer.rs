@@ -98,9 +98,12 @@ impl ChangeBuffer {
 
     /// Records a step of a split, which has changed the slots that this node serves.
     pub fn note_split(&mut self, at: (u64, usize), before: SlotRange, after: SlotRange) {
-        let name = match after.start == before.start {
-            true => format!("split:{}", after.end),
-            false => format!("group:{}", after.start),
+        let name = match (after.start == before.start, after.end < before.end) {
+            (false, _) => format!("group:{}", after.start),
+            (true, true) => format!("split:{}", after.end),
+            // A new group begins to serve.
+            (true, false) if before.count() == 0 => return,
+            (true, false) => format!("split-aborted:{}", before.end),
         };
         self.enter(Version(at.0).index(), after.start);
         self.note(at, 0, &name, None);

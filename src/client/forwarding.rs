@@ -1,11 +1,9 @@
 //! A connection's state in a partitioned cluster.
 
-use crate::slot::SlotRange;
-
 #[derive(Debug, Default)]
 pub struct Forwarding {
-    /// The slots of this node's group when its last command was routed.
-    pub routed_by: SlotRange,
+    /// How often the slots of this node's group had changed when its last command was routed.
+    pub routed_at: u32,
     /// Bytes that it has forwarded since it last had no command in flight.
     pub bytes: usize,
     /// For `WAIT`: the other groups that it has written to, each with a log index at or after the last write.

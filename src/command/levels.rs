@@ -5,7 +5,8 @@ use crate::resp::{Args, Error};
 
 use super::families::connection::session;
 use super::families::scripting::KEEP;
-use super::partition::{ALLOW_DROP, RELEASE};
+use super::handover::OUTRANK;
+use super::partition::RELEASE;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, Keys, Reach, Spec};
 use super::transaction::{CATALOG, REFUSED};
@@ -40,7 +41,7 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         // down, nobody could lower the minimum or revoke a password.
         CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
         // No client's writes.
-        RELEASE..=ALLOW_DROP | KEEP | REFUSED => Durability::Low,
+        RELEASE..=OUTRANK | KEEP | REFUSED => Durability::Low,
         _ => minimum,
     }
 }

@@ -36,6 +36,7 @@ mod facts_tests;
 mod families;
 #[cfg(test)]
 pub(crate) mod golden;
+pub mod handover;
 mod help;
 mod introspect;
 mod key_misses;

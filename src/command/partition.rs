@@ -26,7 +26,7 @@ pub const MIRROR: u16 = 554;
 /// `__revision`: returns the revision of the shared catalog.
 pub const REVISION: u16 = 555;
 
-const fn spec(id: u16, name: &'static str, arity: i32, route: Route) -> Spec {
+pub(super) const fn spec(id: u16, name: &'static str, arity: i32, route: Route) -> Spec {
     let flags = match route {
         Route::WriteAll(_) => Flags::WRITE,
         _ => Flags::READONLY,
@@ -41,7 +41,7 @@ const fn spec(id: u16, name: &'static str, arity: i32, route: Route) -> Spec {
     }
 }
 
-const ON_CATALOG: Route = Route::WriteAll(Combine::Catalog);
+pub(super) const ON_CATALOG: Route = Route::WriteAll(Combine::Catalog);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec {
@@ -80,10 +80,10 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 pub(super) fn is_of_partition(spec: &Spec) -> bool {
-    (RELEASE..=ALLOW_DROP).contains(&spec.id)
+    (RELEASE..=super::handover::OUTRANK).contains(&spec.id)
 }
 
-fn number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
+pub(super) fn number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
     let number = parse_int(args.get(1)).and_then(|number| number.try_into().ok());
     number.ok_or(Error::NOT_INTEGER)
 }

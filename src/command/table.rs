@@ -13,7 +13,7 @@
 //! | 370-399 | stream |
 //! | 400-499 | connection and server |
 //! | 500-549 | cluster |
-//! | 550-559 | partitioning |
+//! | 550-569 | partitioning |
 //! | 570-599 | pub/sub, `MONITOR`, Sentinel |
 //! | 600-649 | scripts and functions |
 //! | 650-659 | HyperLogLog |
@@ -55,6 +55,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     diagnostics::SPECS,
     cluster::SPECS,
     partition::SPECS,
+    super::handover::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,

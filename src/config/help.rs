@@ -20,7 +20,7 @@ The file has one `directive value ..` per line, like redis.conf; - reads more fr
 Put secrets in the file or on standard input: `ps` shows the command line to all users.";
 
 /// Options that are no directives: short name, name and help.
-pub const FLAGS: [(Option<char>, &str, &str); 4] = [
+pub const FLAGS: [(Option<char>, &str, &str); 6] = [
     (Some('h'), "--help", "Print this help"),
     (Some('v'), "--version", "Print the version"),
     (
@@ -32,6 +32,16 @@ pub const FLAGS: [(Option<char>, &str, &str); 4] = [
         None,
         "--yes",
         "After --cluster-recover: force a new cluster from this node",
+    ),
+    (
+        None,
+        "--as-group",
+        "After --cluster-recover: replace the lost group with this id",
+    ),
+    (
+        None,
+        "--assume-down",
+        "After --cluster-recover: go on without these groups' answers",
     ),
 ];
 

@@ -47,7 +47,7 @@ pub use output_limit::{OutputLimit, OutputLimits};
 pub use redact::{is_secret, redact, redact_arguments};
 pub use rewrite::replace_file;
 pub use settings::{Changes, Config, SetError};
-pub use startup::{Startup, VERSION};
+pub use startup::{Recovery, Startup, VERSION};
 pub use table::Name;
 pub use typed::{BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::error::Fatal;
+use crate::slot::SlotRange;
 
 use super::file::{Reader, Rename};
 use super::help;
@@ -20,13 +21,37 @@ pub enum Startup {
     /// Start a node.
     Run(Config),
     /// Have a node that does not run begin a cluster anew from what it has (`--cluster-recover`).
-    Recover {
-        config: Config,
-        /// Whoever asks knows what may be lost (`--yes`); otherwise that is only shown.
-        is_confirmed: bool,
-    },
+    Recover { config: Config, recovery: Recovery },
     /// Print this and leave (`--help`, `--version`).
     Print(String),
+}
+
+/// The flags after `--cluster-recover`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// `--yes`. Otherwise it is a dry run.
+    pub is_confirmed: bool,
+    /// `--as-group`: the lost group whose place this node takes.
+    pub as_group: Option<u16>,
+    /// `--assume-down`: the groups that need not answer.
+    pub down: Vec<u16>,
+}
+
+/// The group ids in the value of a flag, separated by commas.
+fn group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
+    let id = |id: &str| {
+        id.trim()
+            .parse()
+            .ok()
+            .filter(|id| SlotRange::ALL.contains(*id))
+    };
+    let ids: Option<Vec<u16>> = value.and_then(|value| value.split(',').map(id).collect());
+    let ids = ids.filter(|ids| ids.len() == 1 || flag != "--as-group");
+    ids.ok_or_else(|| {
+        Fatal::Setup(format!(
+            "command line: {flag} expects a group's id, which is its first slot"
+        ))
+    })
 }
 
 /// What the server's arguments may ask for instead of a node.
@@ -52,7 +77,7 @@ struct CommandLine {
     options: Vec<(String, Vec<String>)>,
     query: Option<Query>,
     recovers: bool,
-    confirms: bool,
+    recovery: Recovery,
 }
 
 impl Config {
@@ -135,7 +160,7 @@ impl Config {
             false => Startup::Run(config),
             true => Startup::Recover {
                 config,
-                is_confirmed: line.confirms,
+                recovery: line.recovery,
             },
         })
     }
@@ -159,7 +184,15 @@ impl CommandLine {
                 "-v" | "--version" if !pending => line.query = Some(Query::Version),
                 // Nothing that a file could say: it is done once.
                 "--cluster-recover" if !pending => line.recovers = true,
-                "--yes" if !pending && line.recovers => line.confirms = true,
+                "--yes" if !pending && line.recovers => line.recovery.is_confirmed = true,
+                "--as-group" | "--assume-down" if !pending && line.recovers => {
+                    at += 1;
+                    let ids = group_ids(arg, args.get(at))?;
+                    match arg == "--as-group" {
+                        true => line.recovery.as_group = Some(ids[0]),
+                        false => line.recovery.down.extend(ids),
+                    }
+                }
                 option if option.starts_with("--") && !pending => {
                     pending = line.option(&option[2..])?;
                     let bare_save = pending && option.eq_ignore_ascii_case("--save");
@@ -231,7 +264,10 @@ mod tests {
         let stdin = || Ok("timeout 3\nport 4\n".to_string());
         match Config::from_args_and(&args(line), keep_names, stdin) {
             Ok(Startup::Run(config)) => Ok(config),
-            Ok(Startup::Recover { is_confirmed, .. }) => Err(format!("recover {is_confirmed}")),
+            Ok(Startup::Recover { recovery, .. }) => Err(format!(
+                "recover {} {:?} {:?}",
+                recovery.is_confirmed, recovery.as_group, recovery.down
+            )),
             Ok(Startup::Print(text)) => Err(text),
             Err(error) => Err(error.to_string()),
         }
@@ -240,8 +276,24 @@ mod tests {
     #[test]
     fn a_cluster_is_recovered_by_the_command_line_alone() {
         let refused = |line: &str| run(line).unwrap_err();
-        assert_eq!(refused("--port 1 --cluster-recover"), "recover false");
-        assert_eq!(refused("--cluster-recover --yes --port 1"), "recover true");
+        assert_eq!(
+            refused("--port 1 --cluster-recover"),
+            "recover false None []"
+        );
+        assert_eq!(
+            refused("--cluster-recover --yes --port 1"),
+            "recover true None []"
+        );
+        let line = "--cluster-recover --as-group 0 --assume-down 5,7 --assume-down 9 --port 1";
+        assert_eq!(refused(line), "recover false Some(0) [5, 7, 9]");
+        for flag in [
+            "--as-group",
+            "--as-group 1,2",
+            "--as-group 16384",
+            "--assume-down a:1",
+        ] {
+            assert!(refused(&format!("--cluster-recover {flag}")).contains("expects a group's id"));
+        }
         assert!(refused("--yes").contains("unknown directive 'yes'"));
         let config = run("--dir --cluster-recover").unwrap();
         assert_eq!(config.dir(), Path::new("--cluster-recover"));

@@ -58,6 +58,28 @@ pub const DROP_POLL_MS: u64 = 10;
 /// How long `RAFT SPLIT` waits for one of its conditions, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 
+/// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots are down
+/// meanwhile. It outlasts a restart of the new nodes and an election.
+pub const SPLIT_DECISION_MS: u64 = 10_000;
+
+/// How long a node has run before it bootstraps a cluster with others: longer than a silent group's members wait for a
+/// claim, which is a tick and the longest backoff of a connection.
+pub const CLAIM_LISTEN_MS: u64 = 500;
+
+/// How long a claim keeps it from that.
+pub const CLAIM_VALID_MS: u64 = 3000;
+
+/// How long after its start a node that has bootstrapped a cluster stops at a claim. Later, the remains of an old
+/// cluster must not take down a new one at its addresses.
+pub const FOUNDED_LATELY_MS: u64 = 30_000;
+
+/// A forced recovery raises the epoch to a multiple of this, past those of any splits that its log has lost.
+pub const RECOVERY_EPOCHS: u32 = 100;
+
+/// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the others.
+pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
+pub const SURVEY_MS_MAX: u64 = GROUP_SILENT_MS + GOSSIP_MS;
+
 /// For how long a command that a split would change makes `RAFT SPLIT` require `FORCE`.
 pub const USE_RECENT_MS: u64 = 10 * 60 * 1000;
 

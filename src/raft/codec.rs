@@ -4,7 +4,8 @@
 //! vote              2 | term u64 | node u64 | committed u8
 //! membership        2 | configs u16 * (voters u16 * u64) | nodes u16 * node
 //! node              id u64 | length u16 | address | length u16 | zone | kind
-//! kind              0; or 1: a witness; or 2 | group u16: it leaves in a split (cluster version 2)
+//! kind              0; or 1: a witness; or 2 | group u16: it leaves in a split (cluster version 2);
+//!                   or 3 | group u16 | epoch u32: in one that can be aborted (cluster version 3)
 //! kept membership   2 | known u8 | term u64 | leader u64 | index u64 | membership
 //! ```
 //!
@@ -16,13 +17,15 @@ use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::lineage::{Destination, EPOCH_MAX};
 use super::types::{LeaderId, Membership, Node, StoredMembership, Vote};
 use crate::log::Position;
 
 const VERSION: u8 = 2;
 
-/// The kind of a node that leaves in a split.
+/// The kinds of a node that leaves in a split.
 const LEAVES: u8 = 2;
+const LEAVES_IN_EPOCH: u8 = 3;
 
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(18);
@@ -70,9 +73,10 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         put_text(out, &node.zone);
         match node.leaves_for {
             None => out.put_u8(node.is_witness.into()),
-            Some(group) => {
-                out.put_u8(LEAVES);
+            Some(Destination { group, epoch }) => {
+                out.put_u8(epoch.map_or(LEAVES, |_| LEAVES_IN_EPOCH));
                 out.put_u16_le(group);
+                epoch.into_iter().for_each(|epoch| out.put_u32_le(epoch));
             }
         }
     }
@@ -103,7 +107,16 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
         let (addr, zone) = (fields.text()?, fields.text()?);
         let (is_witness, leaves_for) = match fields.u8()? {
             kind @ (0 | 1) => (kind == 1, None),
-            LEAVES => (false, Some(fields.u16()?)),
+            kind @ (LEAVES | LEAVES_IN_EPOCH) => {
+                let group = fields.u16()?;
+                let epoch = (kind == LEAVES_IN_EPOCH)
+                    .then(|| fields.u32())
+                    .transpose()?;
+                if epoch > Some(EPOCH_MAX) {
+                    return Err(fields.invalid());
+                }
+                (false, Some(Destination { group, epoch }))
+            }
             _ => return Err(fields.invalid()),
         };
         let node = Node {
@@ -252,9 +265,12 @@ mod tests {
             addr: format!("host-{id}:7000"),
             zone: ["", "east"][id as usize % 2].to_string(),
             is_witness: id == 4,
-            leaves_for: (id == 5).then_some(8192),
+            leaves_for: (id >= 5).then_some(Destination {
+                group: 8192,
+                epoch: (id == 6).then_some(7),
+            }),
         };
-        let nodes: BTreeMap<u64, Node> = (1..=5).map(|id| (id, node(id))).collect();
+        let nodes: BTreeMap<u64, Node> = (1..=6).map(|id| (id, node(id))).collect();
         Membership::new(configs, nodes).expect("voters are nodes")
     }
 

@@ -11,13 +11,17 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::limits::APPLY_READ_BYTES;
-use crate::log::{Log, Position};
+use crate::limits::{APPLY_READ_BYTES, PROPOSAL_PART_BYTES};
+use crate::log::{Log, Position, Record};
 
 use super::applier::{CheckpointMeta, VoteStore};
 use super::codec;
-use super::group::{Member, write_membership};
-use super::types::{KIND_MEMBERSHIP, KIND_NORMAL, LeaderId, StoredMembership, Vote};
+use super::group::{Member, append, write_membership};
+use super::lineage::{Destination, epoch_of, group_of, term_in};
+use super::types::{
+    KIND_FIRST, KIND_LAST, KIND_MEMBERSHIP, KIND_NEXT, KIND_NORMAL, LeaderId, StoredMembership,
+    Vote,
+};
 
 /// The Raft state on one member's disk.
 #[derive(Debug, Clone)]
@@ -27,6 +31,17 @@ pub struct SurvivorState {
     /// The last payload that was proposed, where the log still has it.
     pub last_payload: Option<Bytes>,
     membership: StoredMembership,
+    /// The addresses of all nodes that have been members, as far back as the log goes.
+    pub addresses: BTreeSet<String>,
+}
+
+/// What a recovered group of a partitioned cluster begins with.
+pub struct Rebirth {
+    pub group: u16,
+    /// Not below that of the log.
+    pub epoch: u32,
+    /// An entry that is applied before any client is served.
+    pub payload: Option<Bytes>,
 }
 
 impl SurvivorState {
@@ -43,7 +58,10 @@ impl SurvivorState {
             end: log.last().max(checkpoint.map(|meta| meta.position)),
             last_payload: None,
             membership: kept.transpose()?.unwrap_or_default(),
+            addresses: BTreeSet::new(),
         };
+        let nodes = remains.membership.nodes();
+        remains.addresses = nodes.map(|(_, node)| node.addr.clone()).collect();
         let mut next = log.purged().map_or(0, |purged| purged.index + 1);
         let behind = log.last().map_or(0, |last| last.index + 1);
         while next < behind {
@@ -56,6 +74,9 @@ impl SurvivorState {
                     KIND_MEMBERSHIP => {
                         let at = record.position.into();
                         let membership = codec::decode_membership(&record.payload)?;
+                        remains
+                            .addresses
+                            .extend(membership.nodes().map(|(_, node)| node.addr.clone()));
                         // That of the checkpoint may be newer than a log that ends before it.
                         let known = *remains.membership.log_id();
                         if known.is_none_or(|known| known < at) {
@@ -78,6 +99,15 @@ impl SurvivorState {
         voters.collect()
     }
 
+    /// The members without a vote, each with the group that it leaves for.
+    pub fn learners(&self) -> Vec<(Member, Option<Destination>)> {
+        let is_learner = |id: u64| self.membership.voter_ids().all(|voter| voter != id);
+        let learners = self.membership.nodes().filter(|(id, _)| is_learner(**id));
+        learners
+            .map(|(id, node)| (node.member(*id), node.leaves_for))
+            .collect()
+    }
+
     /// Whether these are enough to elect a leader.
     pub fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
         let configs = self.membership.get_joint_config();
@@ -96,6 +126,7 @@ impl SurvivorState {
         log: &dyn Log,
         votes: &dyn VoteStore,
         member: &Member,
+        rebirth: Rebirth,
     ) -> io::Result<()> {
         if let Some(end) = self.end
             && log.last() < Some(end)
@@ -105,7 +136,15 @@ impl SurvivorState {
         let vote = votes.read().await?;
         let vote = vote.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
         let voted = vote.map_or(0, |vote| vote.leader_id.term);
-        let term = 1 + self.end.map_or(0, |end| end.term).max(voted);
+        let last = self.end.map_or(0, |end| end.term).max(voted);
+        let term = 1 + term_in(rebirth.group, rebirth.epoch, last);
+        if term <= last {
+            return Err(io::Error::other(format!(
+                "this node has begun to follow group {} in epoch {}: use another one",
+                group_of(last),
+                epoch_of(last)
+            )));
+        }
         let position = Position {
             term,
             leader: member.id,
@@ -120,6 +159,38 @@ impl SurvivorState {
             committed: true,
         };
         votes.save(codec::encode_vote(&vote)).await?;
-        write_membership(log, position, std::slice::from_ref(member)).await
+        write_membership(log, position, std::slice::from_ref(member)).await?;
+        match rebirth.payload {
+            Some(payload) => write_after(log, position, payload).await,
+            None => Ok(()),
+        }
     }
+}
+
+/// Appends `payload` after `position`, in parts as `Group::propose` does.
+async fn write_after(log: &dyn Log, position: Position, payload: Bytes) -> io::Result<()> {
+    let count = payload.len().div_ceil(PROPOSAL_PART_BYTES);
+    let record = |(at, part): (usize, &[u8])| Record {
+        position: Position {
+            index: position.index + 1 + at as u64,
+            ..position
+        },
+        kind: match (at == 0, at + 1 == count) {
+            (true, true) => KIND_NORMAL,
+            (true, false) => KIND_FIRST,
+            (false, false) => KIND_NEXT,
+            (false, true) => KIND_LAST,
+        },
+        sync: true,
+        payload: payload.slice_ref(part),
+    };
+    append(
+        log,
+        payload
+            .chunks(PROPOSAL_PART_BYTES)
+            .enumerate()
+            .map(record)
+            .collect(),
+    )
+    .await
 }

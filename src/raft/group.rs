@@ -46,7 +46,7 @@ use follows::Voters;
 pub use membership::{ChangeError, refuse_witnesses};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
-pub(super) use start::write_membership;
+pub(super) use start::{append, write_membership};
 pub use state::{MemberState, Role, State};
 pub use status::Status;
 use vote_state::VoteState;

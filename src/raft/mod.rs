@@ -57,12 +57,14 @@ mod types;
 mod wire;
 
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
-pub use force_new_cluster::SurvivorState;
+pub use force_new_cluster::{Rebirth, SurvivorState};
 pub use group::{
     Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
     NOTHING_APPLIED, Role, State, Status, refuse_witnesses,
 };
-pub use lineage::{Split, group_of, is_splitting, shown_term};
+pub use lineage::{
+    Destination, EPOCH_MAX, Split, epoch_of, group_of, is_splitting, shown_term, term_in,
+};
 pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
     TransportCounters, TransportOptions, answer,

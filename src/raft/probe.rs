@@ -32,7 +32,7 @@ pub struct Members {
     /// Two sets while votes change hands.
     pub voters: Vec<Vec<String>>,
     /// The learners that leave in a split, each with its new group.
-    pub leaving: Vec<(String, u16)>,
+    pub leaving: Vec<(String, super::Destination)>,
 }
 
 type Observer = Box<dyn Fn(Promise)>;

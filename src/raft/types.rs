@@ -50,7 +50,7 @@ pub(super) struct Node {
     pub zone: String,
     pub is_witness: bool,
     /// The group that this learner leaves for, see `group/split.rs`.
-    pub leaves_for: Option<u16>,
+    pub leaves_for: Option<super::lineage::Destination>,
 }
 
 impl Node {

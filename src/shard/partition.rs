@@ -24,6 +24,9 @@ pub struct Forward {
     /// As a mutation. Empty for a command that cannot be forwarded: its client gets `MOVED`.
     pub command: Vec<u8>,
     pub level: Durability,
+    /// The group that handed it back during an undecided split. After an abort its connection's later commands may have
+    /// run there, so it must not.
+    pub frozen_in: Option<u16>,
 }
 
 impl Forward {
@@ -34,6 +37,7 @@ impl Forward {
             placement,
             command: Vec::new(),
             level: Durability::Low,
+            frozen_in: None,
         }
     }
 }
@@ -87,6 +91,7 @@ impl Shard {
                 placement: placed,
                 command: command.bytes[..command.head.length].to_vec(),
                 level: command.local.map_or(Durability::Low, level_of),
+                frozen_in: self.catalog.undecided().map(|_| self.catalog.slots().start),
             },
         };
         host.misrouted(command.origin, forward);

@@ -2,7 +2,7 @@
 
 use crate::address::NodeAddress;
 use crate::error::Unavailable;
-use crate::raft::{ChangeError, Group, Member, MemberState, group_of};
+use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
 use crate::resp::Error;
 
 use super::membership::{Cluster, NotChanged};
@@ -25,7 +25,11 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
             let member = introduced(cluster, address).await;
             take_in(group, member.map_err(NotChanged::Refused)?, *learner).await
         }
-        Change::Remove(name) => group.remove(id_of(name)?).await,
+        Change::Remove(name) => {
+            let id = id_of(name)?;
+            refuse_leaving(cluster, id).map_err(NotChanged::Refused)?;
+            group.remove(id).await
+        }
         Change::Promote(name) => group.promote(id_of(name)?).await,
         Change::Demote(name) => group.demote(id_of(name)?).await,
         Change::Transfer(name) => {
@@ -37,6 +41,10 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
             let ids: Result<Vec<u64>, _> = request.members.iter().map(id_of).collect();
             partitioner.split(ids?, request.slot, request.force).await
         }
+        Change::AbortSplit => {
+            let partitioner = cluster.partitioner().ok_or(NotChanged::NotNow)?;
+            partitioner.abort_split().await
+        }
     };
     made.map_err(|error| match error {
         ChangeError::Unavailable(Unavailable::NotLeader { .. } | Unavailable::Busy(_)) => {
@@ -44,6 +52,19 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
         }
         error => NotChanged::Refused(Error::new(error.to_string())),
     })
+}
+
+/// Refuses to remove a learner that a split has named: its new group may need it to start.
+fn refuse_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
+    let group = &cluster.rpc.group;
+    let Some(to) = group.split_under_way().filter(|_| !group.replicates_to(id)) else {
+        return Ok(());
+    };
+    let advice = to.epoch.map_or("", |_| ", or use RAFT SPLIT ABORT");
+    Err(Error::new(format!(
+        "ERR node {id} is leaving for group {}, and is removed once that has started: bring it back{advice}",
+        to.group
+    )))
 }
 
 /// Asks the node at an address who it is. One that belongs to another cluster stays there; one that was removed
@@ -71,17 +92,22 @@ pub(super) async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Resu
     Ok(told.at(address))
 }
 
-/// Refuses a node that was removed from another group: its log is that group's.
+/// Refuses a node whose log is another group's, or this group's from before a forced recovery.
 async fn refuse_other_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
     let end = cluster.log_end_of(member).await;
     let end = end.ok_or_else(|| Error::new(format!("ERR {} does not answer", member.address)))?;
-    match end.map(|end| group_of(end.term)) {
-        Some(group) if group != cluster.rpc.group.id() => Err(Error::new(format!(
-            "ERR {} has the data of group {group}: start it on an empty directory with --join",
-            member.address
-        ))),
-        _ => Ok(()),
-    }
+    let own = &cluster.rpc.group;
+    let whose = match end.map(|end| (group_of(end.term), epoch_of(end.term))) {
+        Some((group, _)) if group != own.id() => format!("group {group}"),
+        Some((_, epoch)) if epoch != own.epoch() => {
+            format!("epoch {epoch} of this group, not of epoch {}", own.epoch())
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(format!(
+        "ERR {} has the data of {whose}: start it on an empty directory with --join",
+        member.address
+    )))
 }
 
 /// The error for a node that is known to be in another group.

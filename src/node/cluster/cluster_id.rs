@@ -98,14 +98,18 @@ impl ClusterId {
     }
 }
 
-/// Keeps a new id in the place of the one before: this node is no longer of that cluster. Answers with it.
+/// The id on a node's disk, if it has one.
+pub fn stored(meta: &Meta) -> Option<u64> {
+    let id = meta.get(CLUSTER_ID)?.try_into().map(u64::from_le_bytes);
+    id.ok().filter(|id| *id != 0)
+}
+
+/// Keeps `id` in the place of the one before, in a forced recovery.
 ///
 /// # Errors
 /// As the disk.
-pub async fn replace(meta: &Meta) -> io::Result<u64> {
-    let id = draw_id();
-    meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await?;
-    Ok(id)
+pub async fn replace(meta: &Meta, id: u64) -> io::Result<()> {
+    meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await
 }
 
 /// Asks the members for the cluster's id until one of them knows it. A node that has stopped is not

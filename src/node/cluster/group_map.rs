@@ -1,21 +1,24 @@
 //! What a node knows of all groups of a partitioned cluster.
 //!
-//! The map is for routing only: an outdated one costs a detour, never a wrong reply. Of two reports about a group the
-//! younger one counts. A group's slots reach up to the next group's first one.
+//! An outdated map costs a detour, never a wrong reply. Of two reports about a group the one of the higher epoch counts,
+//! and then the younger one. A group's slots reach up to the next group's first one.
+//!
+//! A group is passed on and stored only once its split is final. So a map never lists a group that does not exist.
 //!
 //! | encoding | |
 //! |---|---|
 //! | map | layout u8 (1), then groups |
-//! | group | first slot u16, end u16; term, leader id or 0, keys, bytes, revision, age in ms or 2^64-1: u64 each; members u16 |
+//! | group | first slot u16, end u16; term (as of group 0 in its epoch), leader id or 0, keys, bytes, revision, age in ms or 2^64-1: u64 each; members u16 |
 //! | member | id u64, 1 voter + 2 witness + 4 reachable u8, matched index u64, then address and zone, each after its length u16 |
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
 
+use crate::catalog::{Decision, Handover};
 use crate::clock;
 use crate::limits::GROUP_SILENT_MS;
-use crate::raft::{Member, Split};
+use crate::raft::{EPOCH_MAX, Member, Split, epoch_of, shown_term, term_in};
 use crate::slot::SlotRange;
 
 use super::topology::GroupView;
@@ -28,6 +31,7 @@ const LAYOUT: u8 = 1;
 pub struct GroupMap {
     /// Each report with the time of its arrival, on the steady clock.
     groups: BTreeMap<u16, (GroupView, u64)>,
+    changes: u64,
 }
 
 impl GroupMap {
@@ -35,31 +39,92 @@ impl GroupMap {
         self.groups.is_empty()
     }
 
-    pub fn len(&self) -> usize {
-        self.groups.len()
+    /// Counts the groups that have come, gone or been replaced.
+    pub fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Adds both sides of a split, if they are new.
     pub fn note_split(&mut self, split: &Split) {
-        for (id, members) in [
-            (split.parent, &split.staying),
-            (split.group, &split.leaving),
-        ] {
-            let known = self.groups.entry(id);
-            known.or_insert_with(|| (unheard(id, members), 0));
+        self.merge(GroupView {
+            epoch: split.parent_epoch,
+            ..unheard(split.parent, &split.staying)
+        });
+        self.merge(GroupView {
+            epoch: split.epoch.unwrap_or(split.parent_epoch),
+            is_undecided: split.epoch.is_some(),
+            ..unheard(split.group, &split.leaving)
+        });
+    }
+
+    /// Keeps or removes each undecided group, once there is a `decision` on it.
+    pub fn settle(&mut self, decision: impl Fn(Handover) -> Option<Decision>) {
+        let before = self.groups.len();
+        self.groups.retain(|id, (group, _)| {
+            let handover = Handover {
+                group: *id,
+                epoch: group.epoch,
+            };
+            let decision = group.is_undecided.then(|| decision(handover)).flatten();
+            group.is_undecided &= decision.is_none();
+            decision != Some(Decision::Aborted)
+        });
+        self.changes += (before - self.groups.len()) as u64;
+    }
+
+    /// Empties the map if the first group is all that an aborted split has left in it.
+    pub fn forget_sole_group(&mut self) {
+        if self.ids().eq([0]) {
+            self.groups.clear();
+            self.changes += 1;
         }
     }
 
-    /// Takes a report, unless a younger one is known. One without a leader only introduces a group.
+    /// Takes a report, unless a later one is known. One without a leader only introduces a group, or its next epoch.
     pub fn merge(&mut self, report: GroupView) {
         let id = report.slots.start;
+        let rank = |group: &GroupView| (!group.is_undecided, group.epoch);
+        let known = self.report(id);
+        let is_new = known
+            .as_ref()
+            .is_none_or(|known| rank(known) < rank(&report));
         let is_younger = |known: GroupView| {
             let age_ms = report.age_ms.filter(|_| report.leader_id.is_some());
-            age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
+            rank(&known) == rank(&report)
+                && age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
         };
-        if self.report(id).is_none_or(is_younger) {
+        if is_new || known.is_some_and(is_younger) {
+            self.changes += u64::from(is_new);
             self.groups.insert(id, (report, clock::steady_ms()));
         }
+    }
+
+    /// The groups whose splits are final, in the order of their ids.
+    pub fn decided(&self) -> impl Iterator<Item = Handover> {
+        let groups = self
+            .groups
+            .iter()
+            .filter(|(_, (group, _))| !group.is_undecided);
+        groups.map(|(id, (group, _))| Handover {
+            group: *id,
+            epoch: group.epoch,
+        })
+    }
+
+    /// The epoch of such a group.
+    pub fn epoch(&self, id: u16) -> Option<u32> {
+        let (group, _) = self.groups.get(&id)?;
+        (!group.is_undecided).then_some(group.epoch)
+    }
+
+    pub fn highest_revision(&self) -> u64 {
+        let revisions = self.groups.values().map(|(group, _)| group.revision);
+        revisions.max().unwrap_or(0)
+    }
+
+    pub fn highest_epoch(&self) -> u32 {
+        let epochs = self.groups.values().map(|(group, _)| group.epoch);
+        epochs.max().unwrap_or(0)
     }
 
     /// Node `leader` has turned out not to lead group `id`, or cannot be reached.
@@ -131,6 +196,8 @@ impl GroupMap {
     pub fn seeds(&self) -> Vec<u8> {
         let seed = |(id, (group, _)): (&u16, &(GroupView, u64))| GroupView {
             members: group.members.iter().map(at_rest).collect(),
+            epoch: group.epoch,
+            is_undecided: group.is_undecided,
             ..unheard(*id, &[])
         };
         encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
@@ -180,7 +247,7 @@ fn at_rest(member: &MemberView) -> MemberView {
 
 pub fn encode(groups: &[GroupView]) -> Vec<u8> {
     let mut out = vec![LAYOUT];
-    for group in groups {
+    for group in groups.iter().filter(|group| !group.is_undecided) {
         out.put_u16_le(group.slots.start);
         out.put_u16_le(group.slots.end);
         let (leader, age_ms) = (
@@ -188,7 +255,7 @@ pub fn encode(groups: &[GroupView]) -> Vec<u8> {
             group.age_ms.unwrap_or(u64::MAX),
         );
         for number in [
-            group.term,
+            term_in(0, group.epoch, group.term),
             leader,
             group.keys,
             group.bytes,
@@ -224,9 +291,12 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
             end: rest.try_get_u16_le().ok()?,
         };
         let mut number = || rest.try_get_u64_le().ok();
+        let term = number().filter(|term| epoch_of(*term) <= EPOCH_MAX)?;
         let mut group = GroupView {
             slots,
-            term: number()?,
+            epoch: epoch_of(term),
+            is_undecided: false,
+            term: shown_term(term),
             leader_id: Some(number()?).filter(|id| *id != 0),
             keys: number()?,
             bytes: number()?,
@@ -288,6 +358,50 @@ pub(in crate::node) mod tests {
         assert_eq!(leader(&map), Some(2));
         map.depose(0, 2);
         assert_eq!(leader(&map), None);
+    }
+
+    #[test]
+    fn a_higher_epoch_outranks_a_younger_report_also_after_a_restart() {
+        let mut map = GroupMap::default();
+        map.merge(GroupView {
+            epoch: 100,
+            ..led(0..100, 1, 2000)
+        });
+        let mut restarted = GroupMap::default();
+        assert!(restarted.merge_encoded(&map.seeds()));
+        for map in [&mut map, &mut restarted] {
+            map.merge(led(0..100, 2, 0));
+            assert_eq!(
+                map.members().map(|(_, one)| one.id).collect::<Vec<_>>(),
+                [1]
+            );
+        }
+    }
+
+    #[test]
+    fn an_undecided_group_is_routed_to_but_not_passed_on() {
+        for (decision, ids) in [
+            (Decision::Given, vec![0, 100]),
+            (Decision::Aborted, vec![0]),
+        ] {
+            let mut map = GroupMap::default();
+            map.merge(led(0..100, 1, 0));
+            map.merge(GroupView {
+                is_undecided: true,
+                ..unheard(100, &[])
+            });
+            let passed_on = |map: &GroupMap| {
+                let reports = decode(&encode(&map.reports())).unwrap();
+                reports
+                    .iter()
+                    .map(|one| one.slots.start)
+                    .collect::<Vec<_>>()
+            };
+            map.settle(|_| None);
+            assert_eq!((map.route(200).start, passed_on(&map)), (100, vec![0]));
+            map.settle(|_| Some(decision));
+            assert_eq!((map.ids().collect(), passed_on(&map)), (ids.clone(), ids));
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::rt;
 
 use super::bootstrap::Promise;
 use super::cluster_id::{self, ClusterId};
+use super::founding::Founding;
 use super::group_map::GroupMap;
 use super::membership_rpc::{CHANGE, HELLO, Introduction, MembershipRpc, candidacy};
 use super::rpc::Rpc;
@@ -110,16 +111,14 @@ pub async fn identity(meta: &Meta) -> Result<u64, Fatal> {
     Ok(id)
 }
 
-/// Keeps that this node is another one from now on, in another cluster, and that it lacks nothing there.
-/// A group of a partitioned cluster keeps the cluster's id, by which the other groups know it.
+/// Keeps that this node is another one from now on, and that it lacks nothing. A group of a partitioned cluster has
+/// that cluster's id, by which the other groups know it; otherwise the cluster is a new one.
 ///
 /// # Errors
 /// As the disk.
-pub async fn begin_anew(meta: &Meta, node_id: u64, has_groups: bool) -> io::Result<()> {
+pub async fn begin_anew(meta: &Meta, node_id: u64, cluster: Option<u64>) -> io::Result<()> {
     withheld_vote::clear(meta).await?;
-    if !has_groups {
-        cluster_id::replace(meta).await?;
-    }
+    cluster_id::replace(meta, cluster.unwrap_or_else(draw_id)).await?;
     meta.put(NODE_ID, node_id.to_le_bytes().to_vec()).await
 }
 
@@ -246,6 +245,7 @@ pub struct Cluster {
     pub peer_withholds_until_ms: Cell<u64>,
     /// A version that the first group is known to have reached, and that every node has therefore spoken.
     pub first_group_version: Cell<u16>,
+    pub founding: Founding,
 }
 
 /// What a node that asks for a place says about it.
@@ -289,6 +289,12 @@ pub trait Partitioner {
         slot: Option<u16>,
         force: bool,
     ) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
+
+    /// `RAFT SPLIT ABORT`, on the leader.
+    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
+
+    /// The other group that the node at `address` has left for in a split.
+    fn left_for(&self, address: &str) -> Option<u16>;
 
     /// Whether the bootstrap has yet to divide the cluster.
     fn is_forming(&self) -> bool;
@@ -408,6 +414,9 @@ impl Cluster {
 
     /// Begins a cluster of `voters`, unless this node was taken into another meanwhile.
     pub(super) async fn begin_cluster(&self, voters: &[Member]) -> Result<(), Fatal> {
+        if !self.founding.is_free().await {
+            return Ok(());
+        }
         let drawn = self.cluster_id.draw().await?;
         match self.rpc.group.initialize(voters).await {
             Ok(()) => {
@@ -543,6 +552,17 @@ impl Cluster {
         if lacks_groups && known.or(before).is_none() {
             return Err(ChangeError::Late(format!(
                 "the leader does not know all groups yet: if this persists, use RAFT ADDPEER {}",
+                node.address
+            )));
+        }
+        // Its command line still names the group that it joined as a learner.
+        let left_for = self
+            .partitioner()
+            .and_then(|one| one.left_for(&node.address));
+        if let (Some(other), None) = (left_for, known.or(before)) {
+            return Err(ChangeError::Invalid(format!(
+                "{0} has left for group {other} in a split: name a member of that group with --join, or add it \
+                 to this one with RAFT ADDPEER {0}",
                 node.address
             )));
         }

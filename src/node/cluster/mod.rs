@@ -12,6 +12,7 @@ pub mod cluster_id;
 pub mod conditions;
 pub mod digests;
 pub mod event_log;
+pub mod founding;
 pub mod group_map;
 pub mod membership;
 mod membership_rpc;

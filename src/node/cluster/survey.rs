@@ -8,8 +8,8 @@ use crate::address::NodeAddress;
 use crate::raft::{CallError, Member, Transport};
 use crate::rt::{self, net};
 
-pub use super::membership_rpc::LogEnd;
 use super::membership_rpc::{HELLO, LOG_END};
+pub use super::membership_rpc::{Introduction, LogEnd};
 use super::{membership_rpc, rpc};
 
 /// For how long a member is asked that does not answer, and the pause between.
@@ -42,12 +42,7 @@ async fn ask(
     id: u64,
     address: &NodeAddress,
 ) -> Result<Result<LogEnd, String>, CallError> {
-    let garbled = || CallError::Refused("unexpected reply".to_string());
-    let hello = transport
-        .call(address, Bytes::from_static(&[HELLO]))
-        .await?;
-    let told = membership_rpc::introduction(&hello).ok_or_else(garbled)?;
-    if told.node_id != id {
+    if hello(transport, address).await?.node_id != id {
         return Ok(Err(
             "a different node, started without data, has this address".to_string(),
         ));
@@ -56,4 +51,22 @@ async fn ask(
     let end = end.await?;
     let end = rpc::done(&end).and_then(membership_rpc::log_end);
     end.map(Ok).ok_or_else(garbled)
+}
+
+/// Who the node at an address is.
+///
+/// # Errors
+/// None answers.
+pub async fn hello(
+    transport: &Transport,
+    address: &NodeAddress,
+) -> Result<Introduction, CallError> {
+    let answer = transport
+        .call(address, Bytes::from_static(&[HELLO]))
+        .await?;
+    membership_rpc::introduction(&answer).ok_or_else(garbled)
+}
+
+fn garbled() -> CallError {
+    CallError::Refused("unexpected reply".to_string())
 }

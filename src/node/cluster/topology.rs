@@ -11,6 +11,10 @@ use super::view::{ClusterView, MemberView};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupView {
     pub slots: SlotRange,
+    /// See `raft/lineage.rs`.
+    pub epoch: u32,
+    /// A split has named it, and may yet be aborted. Only nodes that have met that split know it.
+    pub is_undecided: bool,
     pub term: u64,
     /// `None` while it has no quorum, or is silent.
     pub leader_id: Option<u64>,
@@ -36,6 +40,12 @@ pub struct Topology {
     pub is_forming: bool,
     /// A split has left keys of another group here.
     pub has_unowned_keys: bool,
+    /// The slots that this node's log gives to its group, whatever other groups say. `None`: it has none yet.
+    pub owned: Option<SlotRange>,
+    /// A split from or to this group waits for its decision.
+    pub is_split_undecided: bool,
+    /// Of the shared catalog.
+    pub catalog_digest: u64,
 }
 
 impl GroupView {
@@ -113,9 +123,16 @@ impl Topology {
             ("groups", groups.len().to_string()),
             ("group", self.own.slots.start.to_string()),
             ("group_slots", self.own.slots.to_string()),
+            ("group_epoch", self.own.epoch.to_string()),
+            (
+                "owned_slots",
+                self.owned.map_or(String::new(), |slots| slots.to_string()),
+            ),
+            ("split_undecided", flag(self.is_split_undecided)),
             ("forming", flag(self.is_forming)),
             ("unowned_keys", flag(self.has_unowned_keys)),
             ("catalog_revision", self.own.revision.to_string()),
+            ("catalog_digest", format!("{:016x}", self.catalog_digest)),
             (
                 "catalog_age_ms",
                 age_ms.map_or("-1".into(), |ms| ms.to_string()),

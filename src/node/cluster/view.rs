@@ -130,6 +130,8 @@ pub enum Change {
     /// Hand leadership to this voter, or to the one that has most of the log.
     Transfer(Option<MemberName>),
     Split(SplitRequest),
+    /// End a split before the new group has taken its slots.
+    AbortSplit,
 }
 
 /// `RAFT SPLIT member .. [SLOT n] [FORCE]`
@@ -205,6 +207,7 @@ impl fmt::Display for Change {
             Change::Demote(name) => write!(f, "DEMOTE {name}"),
             Change::Transfer(None) => f.write_str("TRANSFER"),
             Change::Transfer(Some(name)) => write!(f, "TRANSFER {name}"),
+            Change::AbortSplit => f.write_str("SPLIT ABORT"),
             Change::Split(request) => {
                 f.write_str("SPLIT")?;
                 request
@@ -243,6 +246,7 @@ impl FromStr for Change {
             ("demote", [name]) => Ok(Change::Demote(name.parse()?)),
             ("transfer", []) => Ok(Change::Transfer(None)),
             ("transfer", [name]) => Ok(Change::Transfer(Some(name.parse()?))),
+            ("split", [word]) if word.eq_ignore_ascii_case("abort") => Ok(Change::AbortSplit),
             ("split", words) => SplitRequest::read(words).map(Change::Split),
             _ => Err("syntax error".to_string()),
         }
@@ -303,6 +307,7 @@ mod tests {
             "DEMOTE b:2",
             "TRANSFER",
             "TRANSFER 3",
+            "SPLIT ABORT",
         ] {
             assert_eq!(text.parse::<Change>().unwrap().to_string(), text);
         }

@@ -266,6 +266,7 @@ impl Engine {
     pub fn is_changing_group(&self) -> bool {
         let group = self.raft.as_ref().map(|raft| &raft.group);
         group.is_some_and(|group| group.is_leaving_group() || group.id() != self.slots().start)
+            || self.slots().count() == 0
     }
 
     /// How this node sees its cluster now; on the Raft core only.
@@ -290,7 +291,8 @@ impl Engine {
 
     /// Why this core cannot go on, if it cannot.
     pub fn fault(&self) -> Option<&str> {
-        self.shard.as_ref().and_then(Shard::fault)
+        let groups = || self.raft.as_ref()?.groups.as_ref()?.fenced();
+        self.shard.as_ref().and_then(Shard::fault).or_else(groups)
     }
 
     /// The eventual databases, ready to run commands.

@@ -17,6 +17,8 @@ const NEW_SCRIPTS_MAX: usize = 16;
 pub struct Partition {
     /// The slots that this node's group serves; `None` in a cluster of one group.
     pub slots: Option<SlotRange>,
+    /// How often they have changed. 0: the cluster has had one group ever since this node started.
+    pub moves: u32,
     /// They have changed, and clients may be waiting for keys outside them.
     pub has_moved: bool,
     pub routes: Routes,
@@ -49,6 +51,7 @@ impl Partition {
             .retain(|(sha, _)| !is_revised && catalog.script(sha.as_bytes()).is_none());
         self.sent_scripts.clear();
         let has_moved = before.unwrap_or_default() != catalog.slots();
+        self.moves += u32::from(before != slots);
         self.has_moved |= has_moved;
         has_moved
     }

@@ -243,10 +243,14 @@ fn kept(log: Rc<dyn Log>, may_have_lost: bool, meta: Rc<MetaDisk>, store: Arc<St
 ///
 /// # Errors
 /// Why not.
-pub async fn recover(config: &Config, disks: Disks) -> Result<String, Fatal> {
+pub async fn recover(
+    config: &Config,
+    disks: Disks,
+    recovery: &crate::config::Recovery,
+) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
     let kept = kept(disks.log, disks.may_have_lost, disks.meta, store);
-    recover_on(config, kept, true).await
+    recover_on(config, kept, recovery, crate::catalog::version::NEWEST).await
 }
 
 fn load(store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {

@@ -44,6 +44,9 @@ impl Groups {
     #[inline]
     pub fn send(self: &Rc<Self>) {
         self.relay_to_new_groups();
+        if self.is_upkeep_due.take() {
+            self.keep_up();
+        }
         if self.has_work() {
             self.send_calls();
         }

@@ -20,6 +20,8 @@ use crate::node::order::proxy::Request;
 use crate::shard::{Caller, Forward};
 use crate::slot::{Placement, SlotRange};
 
+const ABORTED: &str = "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
+
 /// The reply to a forwarded command.
 #[derive(Debug)]
 pub struct Forwarded {
@@ -50,8 +52,8 @@ pub enum Outcome {
 #[derive(Default)]
 pub struct Forwarder {
     queues: BTreeMap<u16, Queue>,
-    /// The number of groups when the commands were last assigned to queues.
-    groups: usize,
+    /// [`GroupMap::changes`] when the commands were last assigned to queues.
+    map_changes: u64,
     flights: Vec<Flight>,
     next_number: u64,
     /// A call may have become possible.
@@ -205,8 +207,13 @@ impl Forwarder {
                 caller,
                 command,
                 level,
+                frozen_in,
                 ..
             } = &item.forward;
+            if *frozen_in == Some(slots.start) {
+                self.replies.push(item.error(&ABORTED));
+                continue;
+            }
             if command.is_empty() {
                 let moved = format!("MOVED {} {}", item.slot(), leader.1.client());
                 self.replies.push(item.error(&moved));
@@ -333,17 +340,17 @@ impl Forwarder {
         }
     }
 
-    /// Moves waiting commands to the queues of groups that are new in the map.
+    /// Moves waiting commands to other queues after a group has come or gone.
     #[inline]
     fn regroup(&mut self, map: &GroupMap) {
-        if self.groups != map.len() {
+        if self.map_changes != map.changes() {
             self.requeue(Vec::new(), map);
         }
     }
 
     /// Puts `items` among those that wait, each in its group's queue and in the order of arrival.
     fn requeue(&mut self, mut items: Vec<Item>, map: &GroupMap) {
-        let is_regrouped = std::mem::replace(&mut self.groups, map.len()) != map.len();
+        let is_regrouped = std::mem::replace(&mut self.map_changes, map.changes()) != map.changes();
         let touched: HashSet<u16> = items
             .iter()
             .map(|item| map.route(item.slot()).start)

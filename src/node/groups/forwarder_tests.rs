@@ -46,6 +46,7 @@ impl Bench {
             placement: Placement::Slot(slot),
             command: command.into(),
             level: Durability::High,
+            frozen_in: None,
         };
         self.forwarder.push(forward, &self.map, self.now_ms);
     }

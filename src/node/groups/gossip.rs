@@ -3,9 +3,13 @@
 //! Once a second a leader asks one member of every other group for that group's report, and a follower asks its leader
 //! for the whole map. A node without a leader asks the other groups itself. The members are kept on disk, so that the
 //! groups find each other after a restart.
+//!
+//! A group without a leader is probed on every tick, at all its members. That also tells a node at one of their addresses
+//! which has forgotten the cluster (`cluster/founding.rs`, `survey.rs`). A node that is asked by a group which it does not
+//! know, or in a new epoch, asks back.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +18,7 @@ use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::address::NodeAddress;
+use crate::catalog::Decision;
 use crate::clock;
 use crate::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
 use crate::log::meta::Meta;
@@ -25,7 +30,8 @@ use crate::node::cluster::view::{MemberView, address_of};
 use crate::raft::{CallError, MemberState, shown_term};
 use crate::rt::{self, net};
 
-use super::{Flag, GROUPS, Groups};
+use super::caller::Caller;
+use super::{Flag, GROUPS, Groups, done};
 
 /// Key of the groups' members in the meta store.
 pub const STORED_MAP: &str = "groups";
@@ -33,13 +39,18 @@ pub const STORED_MAP: &str = "groups";
 pub(super) struct Gossip {
     due_ms: Cell<u64>,
     round: Flag,
+    /// The node has started in a partitioned cluster, and has yet to ask whether its group was replaced meanwhile.
+    is_first_round_due: Cell<bool>,
+    /// The groups that had no leader when they were last asked.
+    silent: RefCell<BTreeSet<u16>>,
+    probing: Flag,
     /// By group: counts the members that were tried.
     turns: RefCell<BTreeMap<u16, usize>>,
     /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
     is_unsure: Cell<bool>,
-    /// The map's seeds as they are on disk, and the number of groups that pub/sub knows.
+    /// The map's seeds as they are on disk, and its changes that pub/sub knows.
     stored: RefCell<Vec<u8>>,
-    relayed: Cell<usize>,
+    relayed: Cell<u64>,
     routes: RefCell<Routes>,
 }
 
@@ -73,12 +84,19 @@ impl Gossip {
         Gossip {
             due_ms: Cell::new(0),
             round: Flag::default(),
+            is_first_round_due: Cell::new(!cluster.map.borrow().is_empty()),
+            silent: RefCell::default(),
+            probing: Flag::default(),
             turns: RefCell::default(),
             is_unsure: Cell::new(cluster.own.is_witness),
             stored: cluster.map.borrow().seeds().into(),
             relayed: Cell::new(0),
             routes: RefCell::default(),
         }
+    }
+
+    pub(super) fn is_first_round_due(&self) -> bool {
+        self.is_first_round_due.get()
     }
 }
 
@@ -95,6 +113,11 @@ impl Groups {
                 .is_some_and(|id| map.ids().any(|known| known == id))
         };
         let members = self.group().state().members;
+        let catalog_digest = self
+            .catalog_digest
+            .get()
+            .unwrap_or_else(|| catalog.shared_digest());
+        self.catalog_digest.set(Some(catalog_digest));
         Topology {
             departed: members
                 .iter()
@@ -103,8 +126,33 @@ impl Groups {
                 .collect(),
             is_forming: self.is_forming(),
             has_unowned_keys: catalog.has_unowned_keys(),
+            owned: Some(catalog.slots()).filter(|slots| slots.count() > 0),
+            is_split_undecided: catalog.undecided().is_some() || catalog.awaited().is_some(),
+            catalog_digest,
             own,
             others,
+        }
+    }
+
+    /// Brings the map up to the decisions of splits.
+    pub(super) fn settle_map(&self) {
+        let (mut map, catalog) = (self.cluster.map.borrow_mut(), self.catalog());
+        let changes = map.changes();
+        match self.cluster.own.is_witness {
+            // It cannot read the decision. Its leader tells it of a group that has got its slots.
+            true => map.settle(|_| {
+                self.group()
+                    .split_under_way()
+                    .is_none()
+                    .then_some(Decision::Aborted)
+            }),
+            false => map.settle(|handover| catalog.decision(handover)),
+        }
+        if !catalog.is_partitioned() && catalog.split_epoch() > 0 {
+            map.forget_sole_group();
+        }
+        if map.changes() != changes {
+            self.forwarder.borrow_mut().wake();
         }
     }
 
@@ -147,13 +195,15 @@ impl Groups {
         let staying = state.members.iter().filter(|one| one.leaves_for.is_none());
         let (keys, bytes) = self.usage.borrow().size();
         let mut slots = catalog.slots();
-        if slots.start != self.group().id() {
+        if slots.start != self.group().id() || slots.count() == 0 {
             slots = self.cluster.map.borrow().route(self.group().id());
             slots.start = self.group().id();
         }
         let leader_id = state.leader.filter(|_| state.has_quorum);
         GroupView {
             slots,
+            epoch: self.group().epoch(),
+            is_undecided: false,
             term: shown_term(state.term),
             leader_id,
             members: staying.map(member).collect(),
@@ -164,11 +214,37 @@ impl Groups {
         }
     }
 
-    /// The same for other nodes. `None` unless the shards have applied the entry that the group began with.
+    /// The same for other nodes. `None` unless the shards have applied the entry that gave the group its slots.
     fn own_report(&self) -> Option<GroupView> {
-        let catalog = self.catalog();
-        let has_split = catalog.slots().start != 0 || catalog.slots().count() < crate::slot::SLOTS;
-        (has_split && catalog.slots().start == self.group().id()).then(|| self.own_group())
+        self.has_own_report().then(|| self.own_group())
+    }
+
+    fn has_own_report(&self) -> bool {
+        let slots = self.catalog.borrow().slots();
+        (1..crate::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
+    }
+
+    /// Answers a question for reports. A caller of an earlier epoch gets the whole map, which tells it so.
+    pub(super) fn serve_reports(self: Rc<Self>, whole: bool, caller: Option<Caller>) -> Bytes {
+        let Some(caller) = caller else {
+            return done(&self.reports(whole));
+        };
+        let known = self.cluster.map.borrow().epoch(caller.group);
+        let answer = done(&self.reports(whole || known > Some(caller.epoch)));
+        if known < Some(caller.epoch) {
+            rt::spawn(async move {
+                // Without a caller, or two nodes that lack each other would ask on and on.
+                let mut question = self.request(GROUPS);
+                question.put_u8(true.into());
+                self.take_answer(
+                    self.rpc()
+                        .transport
+                        .call(&caller.address, question.freeze()),
+                )
+                .await;
+            });
+        }
+        answer
     }
 
     /// The encoded report of this node's group, or the `whole` map.
@@ -187,22 +263,23 @@ impl Groups {
     }
 
     /// Takes encoded reports of another node.
-    pub(super) fn hear(&self, reports: &[u8]) {
+    pub(super) fn hear(self: &Rc<Self>, reports: &[u8]) {
         self.cluster.map.borrow_mut().merge_encoded(reports);
+        self.fence_if_superseded();
         self.forwarder.borrow_mut().wake();
         self.rpc().sequencer.parker.notify();
     }
 
     /// Has pub/sub reach a new group at once. Cheap unless there is one.
     pub(super) fn relay_to_new_groups(&self) {
-        if self.gossip.relayed.get() != self.cluster.map.borrow().len() {
+        if self.gossip.relayed.get() != self.cluster.map.borrow().changes() {
             self.update_relay();
         }
     }
 
     fn update_relay(&self) {
         let map = self.cluster.map.borrow();
-        self.gossip.relayed.set(map.len());
+        self.gossip.relayed.set(map.changes());
         let members = map
             .members()
             .map(|(group, one)| (group, one.id, one.address.clone()));
@@ -211,9 +288,12 @@ impl Groups {
 
     pub(super) fn gossip_when_due(self: &Rc<Self>) {
         let has_groups = !self.cluster.map.borrow().is_empty() || self.catalog().is_partitioned();
-        if !has_groups && !self.gossip.is_unsure.get() {
+        // An aborted split may have left a map on disk.
+        let has_stored = self.gossip.stored.borrow().len() > 1 || self.gossip.is_first_round_due();
+        if !has_groups && !has_stored && !self.gossip.is_unsure.get() {
             return;
         }
+        self.probe_silent();
         if let Some(report) = self.own_report() {
             self.cluster.map.borrow_mut().merge(report);
         }
@@ -233,6 +313,9 @@ impl Groups {
         let groups = self.clone();
         rt::spawn(async move {
             groups.gossip().await;
+            if groups.gossip.is_first_round_due.take() {
+                groups.update_gate();
+            }
             groups.store_map().await;
             drop(round);
         });
@@ -243,11 +326,12 @@ impl Groups {
         if let Some((id, leader)) = self.leader_of(own)
             && id != self.cluster.own.id
         {
+            self.gossip.silent.take();
             // Not on the lane of forwarded batches, where a call makes the leader announce every commit.
             let call = self
                 .rpc()
                 .transport
-                .call_apart(&leader, self.question(true));
+                .call_apart(&leader, self.question(true, None));
             self.take_answer(call).await;
             return;
         }
@@ -263,12 +347,47 @@ impl Groups {
             .filter(|id| *id != own)
             .collect();
         let poll = async |id| self.poll(id, true).await || self.poll(id, false).await;
-        join_all(ids.into_iter().map(poll)).await;
+        let polled = join_all(ids.iter().copied().map(poll)).await;
+        let silent = ids
+            .into_iter()
+            .zip(polled)
+            .filter(|(_, has_leader)| !has_leader);
+        self.gossip
+            .silent
+            .replace(silent.map(|(id, _)| id).collect());
+    }
+
+    /// Asks all members of the silent groups, and claims their addresses.
+    fn probe_silent(self: &Rc<Self>) {
+        let (map, silent) = (self.cluster.map.borrow(), self.gossip.silent.borrow());
+        let is_probed = |id: &u16| silent.contains(id) && map.epoch(*id).is_some();
+        let members = map
+            .members()
+            .filter(|(id, one)| is_probed(id) && one.address != self.cluster.address);
+        let members: Vec<(u16, NodeAddress)> =
+            members.map(|(id, one)| (id, one.address.clone())).collect();
+        let Some(probing) = self.gossip.probing.raise().filter(|_| !members.is_empty()) else {
+            return;
+        };
+        let groups = self.clone();
+        rt::spawn(async move {
+            let probe = async |(id, to): (u16, NodeAddress)| {
+                let call = groups
+                    .rpc()
+                    .transport
+                    .call(&to, groups.question(false, Some(id)));
+                if groups.take_answer(call).await && groups.leader_of(id).is_some() {
+                    groups.gossip.silent.borrow_mut().remove(&id);
+                }
+            };
+            join_all(members.into_iter().map(probe)).await;
+            drop(probing);
+        });
     }
 
     /// Asks the leader of a group, if that is preferred and known, or else its next member. Returns whether the
     /// group has a leader by the answer.
-    pub(super) async fn poll(&self, id: u16, prefers_leader: bool) -> bool {
+    pub(super) async fn poll(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
         let leader = self.leader_of(id).filter(|_| prefers_leader);
         let Some(to) = leader
             .map(|(_, address)| address)
@@ -277,12 +396,12 @@ impl Groups {
             return false;
         };
         let whole = self.cluster.map.borrow().has_gap();
-        let call = self.rpc().transport.call(&to, self.question(whole));
+        let call = self.rpc().transport.call(&to, self.question(whole, None));
         self.take_answer(call).await && self.leader_of(id).is_some()
     }
 
     /// The members of a group in turn. If none leads, it may have moved: discovered nodes take their turns too.
-    fn next_member(&self, id: u16) -> Option<NodeAddress> {
+    pub(super) fn next_member(&self, id: u16) -> Option<NodeAddress> {
         let map = self.cluster.map.borrow();
         let leader = map.leader(id).map(|leader| leader.id);
         let members = map.members().filter(|(group, _)| *group == id);
@@ -299,13 +418,26 @@ impl Groups {
         Some(candidates.swap_remove(at))
     }
 
-    fn question(&self, whole: bool) -> Bytes {
+    fn question(&self, whole: bool, claimed: Option<u16>) -> Bytes {
         let mut request = self.request(GROUPS);
-        request.put_u8(whole.into());
+        // A node that is still replaying its log has to hear of a later epoch too.
+        request.put_u8((whole || self.gossip.is_first_round_due()).into());
+        if self.has_own_report() {
+            let caller = Caller {
+                group: self.group().id(),
+                epoch: self.group().epoch(),
+                claimed,
+                address: self.cluster.address.clone(),
+            };
+            caller.write(&mut request);
+        }
         request.freeze()
     }
 
-    async fn take_answer(&self, call: impl Future<Output = Result<Bytes, CallError>>) -> bool {
+    async fn take_answer(
+        self: &Rc<Self>,
+        call: impl Future<Output = Result<Bytes, CallError>>,
+    ) -> bool {
         let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
         let answer = answer.and_then(Result::ok);
         let Some(reports) = answer.as_deref().and_then(rpc::done) else {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
-use crate::catalog::Change;
+use crate::catalog::{Change, version};
+use crate::command::handover::OUTRANK;
 use crate::command::partition;
 use crate::limits::{BATCH_PATIENCE_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::rpc;
@@ -77,8 +78,32 @@ impl Groups {
         rpc::ok()
     }
 
+    /// On the first group's leader: outranks a higher revision, which is from before a forced recovery.
+    fn outrank_others(self: &Rc<Self>) {
+        let (highest, catalog) = (self.cluster.map.borrow().highest_revision(), self.catalog());
+        let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
+        let Some(mirroring) = is_due.then(|| self.mirroring.raise()).flatten() else {
+            return;
+        };
+        let groups = self.clone();
+        rt::spawn(async move {
+            // This node's catalog may only be outdated.
+            let own = groups.run(partition::REVISION, &[]).await;
+            if matches!(own, Ok(Reply::Int(own)) if (own as u64) < highest) {
+                groups
+                    .run(OUTRANK, &[highest.to_string().as_bytes()])
+                    .await
+                    .ok();
+            }
+            drop(mirroring);
+        });
+    }
+
     /// On a leader: fetches the changes that the first group reports.
     pub(super) fn mirror_when_behind(self: &Rc<Self>) {
+        if self.group().id() == 0 {
+            return self.outrank_others();
+        }
         let (first, catalog) = (self.cluster.map.borrow().report(0), self.catalog());
         let is_ahead = first
             .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | what speaks against a split, and what `FORCE` overrides |
+//! | `decision` | ends the split: the old group gives the slots, or aborts |
 //! | `upkeep` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
 //! | `unowned` | has the replicas drop the keys of other groups |
-//! | `gossip` | keeps the map of the groups current |
+//! | `gossip`, `caller` | keep the map of the groups current |
+//! | `survey`, `fence` | ask the other groups before a forced recovery, and stop the nodes that it has left behind |
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
 //! | `mirror` | keeps the shared catalog equal to the first group's |
@@ -15,20 +17,26 @@
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/partition.rs`, `shard/partition.rs`).
 //! - A group begins by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
+//! - A slot belongs to the nearest group at or below it whose split is final, in that group's highest epoch.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
 //! - The commands of one connection on one slot run in their order.
 //!
 //! | first byte of a call | after the cluster id u64 | answer after 0 |
 //! |---|---|---|
-//! | 80 groups | 1 for the whole map, else 0 | reports, see `group_map` |
+//! | 80 groups | 1 for the whole map, else 0; see `caller` | reports, see `group_map` |
 //! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::proxy` | see `serve` |
 //! | 82 acks | group u16, index u64, replicas u8, 1 on disk, ms to wait u16 | count u8 |
 //! | 83 difference | an inventory | a change of the catalog |
 //! | 84 mirror | revision u64 | nothing, once it is applied |
 //! | 85 objections | | why a split needs `FORCE`, or nothing |
 //! | 86 clean slots | | start u16 and end u16 of its slots, or nothing while it has keys outside them |
+//! | 87 decide | old group u16, new group u16, its epoch u32, 1 if it has committed | 1: given; 2: aborted; or nothing |
+//! | 88 shared catalog | | this node's copy, as a change |
 
+mod caller;
 mod calls;
+mod decision;
+pub mod fence;
 mod forwarder;
 #[cfg(test)]
 mod forwarder_tests;
@@ -37,12 +45,13 @@ mod mirror;
 mod objections;
 mod serve;
 mod split;
+pub mod survey;
 mod unowned;
 mod upkeep;
 pub mod usage;
 mod walk;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -52,18 +61,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
 use crate::address::NodeAddress;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Handover};
 use crate::command::{by_id, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
+use crate::node::order::gate::Gate;
 use crate::node::order::proxy::{Request, replies_in};
 use crate::raft::{CallError, ChangeError, Group};
 use crate::resp::Protocol;
 use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
+use caller::Caller;
 pub use forwarder::Forwarded;
 use forwarder::Forwarder;
 use gossip::Gossip;
@@ -77,6 +88,8 @@ const DIFFERENCE: u8 = 83;
 const MIRROR: u8 = 84;
 const OBJECTIONS: u8 = 85;
 const CLEAN_SLOTS: u8 = 86;
+const DECIDE: u8 = 87;
+const SHARED_CATALOG: u8 = 88;
 
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -96,7 +109,17 @@ pub struct Groups {
     gossip: Gossip,
     splitting: Flag,
     upkeep: Flag,
+    /// For steps that must not wait for that of `upkeep`.
+    inquiry: Flag,
     mirroring: Flag,
+    /// The catalog has changed since [`Groups::keep_up`] last ran.
+    is_upkeep_due: Cell<bool>,
+    /// The split and the term in which this leader waits for the new group, and since when.
+    undecided_since: Cell<Option<((Handover, u64), u64)>>,
+    /// Of the catalog's shared part, once asked for.
+    catalog_digest: Cell<Option<u64>>,
+    is_fencing: Cell<bool>,
+    fenced: OnceCell<String>,
 }
 
 /// Admits one task at a time.
@@ -129,8 +152,15 @@ impl Groups {
             forwarder: RefCell::default(),
             splitting: Flag::default(),
             upkeep: Flag::default(),
+            inquiry: Flag::default(),
             mirroring: Flag::default(),
+            is_upkeep_due: Cell::new(false),
+            undecided_since: Cell::new(None),
+            catalog_digest: Cell::new(None),
+            is_fencing: Cell::new(false),
+            fenced: OnceCell::new(),
         });
+        groups.update_gate();
         let weak: Weak<Groups> = Rc::downgrade(&groups);
         groups.cluster.partitioner.get_or_init(|| weak);
         groups
@@ -142,14 +172,30 @@ impl Groups {
     }
 
     pub fn follow_catalog(&self, catalog: Arc<Catalog>) {
+        self.is_upkeep_due.set(catalog.awaited().is_some());
         self.catalog.replace(catalog);
+        self.catalog_digest.set(None);
+        self.settle_map();
+        self.update_gate();
+    }
+
+    /// Holds this node's commands while its group has no slots, or may have been replaced.
+    fn update_gate(&self) {
+        let slots = self.catalog.borrow().slots();
+        let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
+        self.rpc().sequencer.set_gate(match slots.count() {
+            _ if self.cluster.own.is_witness => Gate::Open,
+            1.. if !is_in_doubt => Gate::In(slots.start),
+            _ => Gate::Closed,
+        });
     }
 
     /// About ten times a second. `replicas` servers of Redis replicate from this node.
     pub fn tick(self: &Rc<Self>, replicas: usize) {
         self.replicas.set(replicas);
+        self.settle_map();
         self.gossip_when_due();
-        if self.catalog().is_partitioned() {
+        if self.cluster.map.borrow().changes() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
             self.keep_up();
         }
@@ -257,13 +303,22 @@ impl Partitioner for Groups {
         let now = |answer: Bytes| Box::pin(ready(answer));
         let cluster_id = self.cluster.cluster_id.known();
         if cluster_id == 0 || request.get(1..9) != Some(&cluster_id.to_le_bytes()) {
+            if let Some(caller) = Caller::of(&request)
+                && let Some(claimed) = caller.claimed
+            {
+                self.heed_claim(&caller, claimed);
+            }
             return now(rpc::text(
                 "belongs to another cluster, or has yet to learn the id of its own",
             ));
         }
         let body = request.slice(9..);
         match request[0] {
-            GROUPS => now(done(&self.reports(body.first() == Some(&1)))),
+            GROUPS => now(self.serve_reports(body.first() == Some(&1), Caller::of(&request))),
+            DECIDE => Box::pin(self.serve_decision(body)),
+            SHARED_CATALOG if !self.cluster.own.is_witness => {
+                now(done(&self.catalog().shared_copy().to_bytes()))
+            }
             RUN => self.serve(&body),
             ACKS => Box::pin(self.serve_acks(body)),
             DIFFERENCE => now(self.serve_difference(&body)),
@@ -288,6 +343,15 @@ impl Partitioner for Groups {
                 false => self.split_off(ids, slot, force).await,
             }
         })
+    }
+
+    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
+        Box::pin(async move { self.abort_on_request().await })
+    }
+
+    fn left_for(&self, address: &str) -> Option<u16> {
+        let group = self.catalog().left_for(address);
+        group.filter(|group| *group != self.group().id())
     }
 
     fn is_forming(&self) -> bool {

@@ -33,7 +33,11 @@ impl Groups {
     pub(super) fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let head = body.first_chunk::<3>();
         let is_own = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
-        let Some([_, _, is_shared]) = head.filter(is_own).filter(|_| self.leads()).copied() else {
+        let Some([_, _, is_shared]) = head
+            .filter(is_own)
+            .filter(|_| self.leads() && self.awaited().is_none())
+            .copied()
+        else {
             return Box::pin(ready(self.answer(REFUSED, 0, true, &[])));
         };
         let request = self.screened(body.slice(3..));

@@ -1,20 +1,21 @@
 //! `RAFT SPLIT` on the leader: its conditions, the choice of the slot, and the split entry.
 //!
 //! Nothing changes before that entry is appended, and nothing here is needed after it: `raft/group/split.rs` starts
-//! the new group, and `upkeep.rs` does the rest on whichever node leads.
+//! the new group, `decision.rs` ends the split, and `upkeep.rs` does the rest on whichever node leads.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Handover, version};
 use crate::command::partition::WEIGH;
 use crate::error::Unavailable;
 use crate::limits::{CAUGHT_UP_ENTRIES_MAX, DIGESTS_KEPT, FORWARD_BACKOFF_MS_MAX, SPLIT_WAIT_MS};
 use crate::node::cluster::digests::Point;
+use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, Member};
+use crate::raft::{ChangeError, EPOCH_MAX, Member};
 use crate::resp::owned::Reply;
 use crate::rt;
 use crate::slot::{SLOTS, SlotRange};
@@ -69,11 +70,16 @@ impl Groups {
         if self.group().standing().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
+        let epoch = self.next_epoch()?;
         self.rpc().leaving.replace(ids.clone());
         self.rpc().sequencer.refuse_foreign_of(&ids);
-        let split = self.group().split(&ids, weighed).await;
+        let split = self.group().split(&ids, weighed, epoch).await;
         self.rpc().leaving.take();
         split?;
+        if let Some(epoch) = epoch {
+            let group = weighed;
+            self.await_decision(Handover { group, epoch }).await?;
+        }
         let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
         tracing::info!(
             "split: slots from {weighed} on belong to the new group of {}",
@@ -81,6 +87,19 @@ impl Groups {
         );
         self.await_leader(weighed).await;
         Ok(())
+    }
+
+    /// The epoch of the next new group. `None` if its split is to be final at once: the cluster version has no other, or
+    /// it is a bootstrap's, which has no data to protect and no nodes to spare.
+    fn next_epoch(&self) -> Result<Option<u32>, ChangeError> {
+        let catalog = self.catalog();
+        let last = catalog.split_epoch().max(self.group().epoch());
+        if last >= EPOCH_MAX {
+            return invalid(
+                "this group has used up its epochs: restore a backup into a new cluster",
+            );
+        }
+        Ok((catalog.version() >= version::THIRD && !self.is_forming()).then_some(last + 1))
     }
 
     async fn check_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
@@ -183,7 +202,7 @@ impl Groups {
     }
 
     /// Waits for the new group's first leader, so that this node's next replies name it.
-    async fn await_leader(&self, id: u16) {
+    async fn await_leader(self: &Rc<Self>, id: u16) {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
             rt::sleep(ASK_AGAIN).await;
@@ -211,6 +230,9 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
             slots.start + 1,
             slots.last()
         ));
+    }
+    if catalog.undecided().is_some() {
+        return late("another split is in progress");
     }
     match catalog.has_unowned_keys() {
         true => late("the keys of the previous split are still being dropped"),

@@ -1,56 +1,141 @@
 //! What a leader does after a split. Each step follows from the log and the membership, so the next leader continues.
 //!
-//! 1. Once the new group has had a leader, the old one removes its nodes. Until then it keeps the log for them.
-//! 2. Each side drops the other's keys.
-//! 3. A bootstrap with several groups splits off the next one.
+//! 1. The split is decided (`decision.rs`).
+//! 2. The old group removes the nodes that it has named. Until then it keeps the log for them.
+//! 3. Once the new group serves, each side drops the other's keys.
+//! 4. A bootstrap with several groups splits off the next one.
+//!
+//! After a forced recovery, a leader also cedes slots to any group that it has not heard of before.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
 
-use crate::raft::{ChangeError, MemberState};
+use crate::catalog::{Catalog, Handover, version};
+use crate::command::handover::{CEDE, GIVE};
+use crate::limits::SPLIT_WAIT_MS;
+use crate::raft::{ChangeError, Destination, MemberState};
 use crate::rt;
 
-use super::Groups;
+use super::{Flag, Groups};
+
+/// What is to be done next.
+#[derive(Clone, Copy)]
+enum Step {
+    AskForSlots(Handover, u16),
+    Abort(Handover),
+    Remove(Destination),
+    /// With the end of this group's slots.
+    Drop(u16),
+    FormNextGroup,
+    Cede(Handover),
+}
 
 impl Groups {
-    /// About ten times a second, in a partitioned cluster.
+    /// About ten times a second, and after a change of the catalog.
     pub(super) fn keep_up(self: &Rc<Self>) {
         let catalog = self.catalog();
+        if let Some((handover, parent)) = self.awaited() {
+            if self.leads() || !self.group().has_quorum() {
+                let flag = if self.leads() {
+                    &self.upkeep
+                } else {
+                    &self.inquiry
+                };
+                self.take(Step::AskForSlots(handover, parent), flag);
+            }
+            return;
+        }
         if !self.leads() || catalog.slots().start != self.group().id() {
             return;
         }
         self.mirror_when_behind();
-        let is_confirmed = |id: u16| self.cluster.map.borrow().has_led(id);
-        let is_due = match catalog.has_unowned_keys() {
-            true => catalog.released_to().is_none_or(is_confirmed),
-            false => catalog.planned_groups() > 1,
-        };
-        if is_due && let Some(upkeep) = self.upkeep.raise() {
-            let groups = self.clone();
-            rt::spawn(async move {
-                let step = match catalog.has_unowned_keys() {
-                    true => groups.finish_split(catalog.slots().end).await,
-                    false => groups.form_next_group().await,
-                };
-                if let Err(why) = step {
-                    tracing::debug!("partitioning will be continued: {why}");
-                }
-                drop(upkeep);
-            });
+        if let Some(owner) = self.other_owner(&catalog) {
+            self.take(Step::Cede(owner), &self.inquiry);
+        } else if let Some(step) = self.next_step(&catalog) {
+            self.take(step, &self.upkeep);
         }
     }
 
-    /// Steps 1 and 2 for the split that has left this group's slots ending at `end`.
-    async fn finish_split(&self, end: u16) -> Result<(), ChangeError> {
+    /// A group that has slots which this one's log still gives to it.
+    fn other_owner(&self, catalog: &Catalog) -> Option<Handover> {
+        let (map, slots) = (self.cluster.map.borrow(), catalog.slots());
+        let next = map.decided().find(|one| one.group > slots.start)?;
+        // A log of epoch 0 has not been recovered, so it lacks no split.
+        let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
+        (may_lack && next.group < slots.end).then_some(next)
+    }
+
+    fn next_step(&self, catalog: &Catalog) -> Option<Step> {
+        if let Some(handover) = catalog.undecided() {
+            return self.is_overdue(handover).then_some(Step::Abort(handover));
+        }
+        let has_led = |id: u16| self.cluster.map.borrow().has_led(id);
+        if let Some(to @ Destination { group, epoch }) = self.group().split_under_way() {
+            let is_decided = |epoch| catalog.decision(Handover { group, epoch }).is_some();
+            return epoch
+                .map_or(has_led(group), is_decided)
+                .then_some(Step::Remove(to));
+        }
+        match catalog.has_unowned_keys() {
+            true => (catalog.released_to().is_none_or(has_led))
+                .then_some(Step::Drop(catalog.slots().end)),
+            false => (catalog.planned_groups() > 1).then_some(Step::FormNextGroup),
+        }
+    }
+
+    /// Starts a step, unless another has the `flag`.
+    fn take(self: &Rc<Self>, step: Step, flag: &Flag) {
+        let Some(raised) = flag.raise() else {
+            return;
+        };
+        let groups = self.clone();
+        rt::spawn(async move {
+            let taken = match step {
+                Step::AskForSlots(handover, parent) => groups.ask_for_slots(handover, parent).await,
+                Step::Abort(handover) => {
+                    groups
+                        .abort(handover, "because the new group has not started")
+                        .await
+                }
+                Step::Remove(to) => groups.remove_leaving(to).await,
+                Step::Drop(end) => groups.drop_unowned(end).await,
+                Step::FormNextGroup => groups.form_next_group().await,
+                Step::Cede(owner) => groups.cede(owner).await,
+            };
+            if let Err(why) = taken {
+                tracing::debug!("partitioning will be continued: {why}");
+            }
+            drop(raised);
+        });
+    }
+
+    async fn remove_leaving(&self, to: Destination) -> Result<(), ChangeError> {
         for one in self.group().state().members {
-            if one.leaves_for == Some(end) {
+            if one.leaves_for.is_some() && self.group().split_under_way() == Some(to) {
                 self.group().remove(one.member.id).await?;
             }
         }
-        self.drop_unowned(end).await
+        Ok(())
     }
 
-    /// Step 3.
+    async fn cede(&self, owner: Handover) -> Result<(), ChangeError> {
+        // This node may only have yet to replay the split: then it is given already, or there is nothing to cede.
+        if self.step(GIVE, owner, &[]).await? || !self.step(CEDE, owner, &[]).await? {
+            return Ok(());
+        }
+        let group = owner.group;
+        tracing::error!(
+            "group {group} has the slots from {group} on, by a split that this group's recovery did not know of: \
+             what was written to them here since is dropped"
+        );
+        self.wait_until(SPLIT_WAIT_MS, || {
+            !self.catalog.borrow().slots().contains(group)
+        })
+        .await;
+        Ok(())
+    }
+
+    /// Step 4.
     async fn form_next_group(self: &Rc<Self>) -> Result<(), ChangeError> {
         let (catalog, state) = (self.catalog(), self.group().state());
         let planned = catalog.planned_groups();

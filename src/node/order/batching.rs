@@ -191,6 +191,9 @@ impl State {
 
     /// What waits here, as much of it as the next entry may take.
     fn own_run(&self) -> Run {
+        if self.is_held() {
+            return Run::default();
+        }
         let share = if self.foreign.is_empty() { 1 } else { 2 };
         let bytes_max = ENTRY_BYTES_SOFT / share;
         self.queue

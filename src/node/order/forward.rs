@@ -209,7 +209,7 @@ impl State {
         let Authority::Follower { leader } = self.standing.authority else {
             return;
         };
-        if !matches!(self.forward, Forwarding::Idle) {
+        if !matches!(self.forward, Forwarding::Idle) || self.is_held() {
             return;
         }
         if now_ms < self.send_after_ms {

@@ -14,6 +14,7 @@ mod batching;
 pub mod entry;
 mod eviction;
 pub mod forward;
+pub mod gate;
 mod group_commit;
 mod leader_clock;
 pub mod memory_usage;

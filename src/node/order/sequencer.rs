@@ -31,6 +31,7 @@ use bytes::Bytes;
 
 use crate::checkpoint::{Feeder, SnapshotReader};
 use crate::clock;
+use crate::command::handover::{AWAIT, FREEZE};
 use crate::command::partition::{ACQUIRE, RELEASE};
 use crate::command::{Rng, mutation};
 use crate::error::Unavailable;
@@ -47,6 +48,7 @@ use super::batching::calls;
 use super::entry;
 use super::eviction::Eviction;
 use super::forward::{Foreign, ForeignAnswer, Forwarding, RelayCounts};
+use super::gate::Gate;
 use super::group_commit::GroupCommit;
 use super::leader_clock::LeaderClock;
 use super::proxied::ProxiedClients;
@@ -133,6 +135,7 @@ pub struct State {
     pub(super) leader_clock: LeaderClock,
     /// Batches sent to a leader; batches of other nodes that were proposed.
     pub counts: RelayCounts,
+    pub(super) gate: Gate,
 }
 
 /// An entry proposed here.
@@ -211,9 +214,15 @@ impl Sequencer {
 
     /// A step of a split took this index. The shards run the internal command that stands for it.
     pub fn split(&self, position: Position, split: &Split) {
-        let id = if split.is_fork { ACQUIRE } else { RELEASE };
         let (mut command, slot) = (Vec::new(), split.group.to_string());
-        mutation::write_slices(&mut command, id, mutation::MANY, 0, &[slot.as_bytes()]);
+        let epoch = split.epoch.map(|epoch| epoch.to_string());
+        let (id, arguments) = match (&epoch, split.is_fork) {
+            (None, false) => (RELEASE, vec![slot.as_bytes()]),
+            (None, true) => (ACQUIRE, vec![slot.as_bytes()]),
+            (Some(epoch), false) => (FREEZE, vec![slot.as_bytes(), epoch.as_bytes()]),
+            (Some(epoch), true) => (AWAIT, vec![slot.as_bytes(), epoch.as_bytes()]),
+        };
+        mutation::write_slices(&mut command, id, mutation::MANY, 0, &arguments);
         let mut writer = entry::EntryWriter::new(command.len(), 1);
         writer.push(entry::LEADER, &command);
         let mut state = self.state.borrow_mut();
@@ -371,6 +380,7 @@ impl State {
             pipelines: true,
             proposed_after: 0,
             collects_until: None,
+            gate: Gate::Open,
             fresh: false,
             standing: RaftStatus::default(),
             looked_ms: 0,
@@ -634,6 +644,9 @@ impl State {
         let index = self.position.index.max(self.reached_index);
         if index >= self.current.2 {
             self.current = (self.current.1, 0, u64::MAX);
+        }
+        if self.is_held() {
+            return;
         }
         let alone = self.standing.authority == Authority::Alone;
         let mut parts = Vec::new();

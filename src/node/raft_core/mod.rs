@@ -27,6 +27,7 @@ mod leaving;
 mod memory;
 mod migration;
 mod recover;
+mod recover_group;
 mod reports;
 mod saves;
 mod script_memory;

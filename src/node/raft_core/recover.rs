@@ -4,6 +4,8 @@
 //! It first asks the others whether they are there. Where enough of them are, they elect a leader by
 //! themselves, and nothing has to be given up. Where one is there that has more, that one is to be recovered.
 //!
+//! The other groups of a partitioned cluster are asked too: `recover_group.rs`.
+//!
 //! A witness has the places of entries and not what they say. Where it has more than any node with data that is
 //! there, they elect nobody, however many they are: what is missing was acknowledged by it and a lost node.
 
@@ -12,12 +14,12 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use crate::catalog;
 use crate::checkpoint::Store;
 use crate::clock;
-use crate::config::Config;
+use crate::config::{Config, Recovery};
 use crate::error::{Fatal, WITHHELD_VOTE};
 use crate::log::Position;
 use crate::log::directory::DirectoryLock;
@@ -25,29 +27,32 @@ use crate::log::meta::Meta;
 use crate::node::cluster::membership::{self, draw_id};
 use crate::node::cluster::survey::{self, LogEnd};
 use crate::node::cluster::withheld_vote;
-use crate::node::groups::stored_map;
+use crate::node::groups::{STORED_MAP, fence};
 use crate::node::order::entry;
-use crate::raft::{CheckpointMeta, Member, SurvivorState};
+use crate::raft::{CheckpointMeta, Member, SurvivorState, Transport, shown_term};
 use crate::rt::{Doorbell, Runtime, backend};
+use crate::slot::SlotRange;
 
 use super::migration::migrate;
+use super::recover_group::Place;
 use super::start::{
     Kept, Votes, check_remembered, keep_no_longer, listen, open_log, wanted_backend,
 };
 
-/// Shows what a node has that does not run, and who else is there. Where `is_confirmed`, makes it the first
+/// Shows what a node has that does not run, and who else is there. If confirmed, makes it the first
 /// node of a new cluster. Answers with what to tell who asked.
 ///
 /// # Errors
 /// Where the node runs, a majority answers, or another node has more: nothing was done. Or as the disk: then it
 /// may be asked for again.
-pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
+pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     let directory = config.dir();
     if !directory.join("log").exists() {
         return Err(nothing_here(config));
     }
     let _lock = DirectoryLock::acquire(directory)?;
     catalog::directory::enter(directory)?;
+    let version = catalog::directory::stored_version(directory).unwrap_or(catalog::version::FIRST);
     let store = Arc::new(Store::open(&directory.join("checkpoint"))?);
     let doorbell =
         Doorbell::new().map_err(|error| Fatal::Setup(format!("cannot start: {error}")))?;
@@ -64,7 +69,7 @@ pub fn recover(config: &Config, is_confirmed: bool) -> Result<String, Fatal> {
                 store,
                 backend: "",
             };
-            recover_on(config, kept, is_confirmed).await
+            recover_on(config, kept, recovery, version).await
         };
         ring.drive(recover).await
     })
@@ -77,11 +82,16 @@ fn nothing_here(config: &Config) -> Fatal {
     ))
 }
 
-/// As [`recover`], on what the disk keeps.
+/// As [`recover`], on what the disk keeps at this cluster version.
 ///
 /// # Errors
 /// As there.
-pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Result<String, Fatal> {
+pub async fn recover_on(
+    config: &Config,
+    kept: Kept,
+    recovery: &Recovery,
+    version: u16,
+) -> Result<String, Fatal> {
     let (log, meta, store) = (kept.log, kept.meta, kept.store);
     let withholds_vote =
         (kept.may_have_lost || withheld_vote::is_stored(&meta)) && !config.votes_after_loss();
@@ -113,38 +123,62 @@ pub async fn recover_on(config: &Config, kept: Kept, is_confirmed: bool) -> Resu
         zone: config.zone(),
         is_witness: false,
     };
-    let found = Found::ask(config, own, &remains, end, withholds_vote).await?;
-    found.refuse()?;
-    if !is_confirmed {
+    let mut place = Place::of(&meta, &remains, recovery, version).map_err(Fatal::Setup)?;
+    let transport = listen(config, own.id, true, false).await?;
+    let transport = transport.expect("a node with an address listens");
+    let fellows = Found::ask(&transport, own, &remains, end, withholds_vote);
+    let (found, ()) = join(fellows, place.ask(&transport, config, &address, &remains)).await;
+    transport.stop().await;
+    let shown = format!("{found}{place}");
+    let missing = place.missing_consent(recovery);
+    let refusal = found.refusal(recovery).or(place.refusal(recovery));
+    if let Some(why) = refusal.or(missing.clone().filter(|_| recovery.is_confirmed)) {
+        return Err(Fatal::Setup(format!(
+            "{shown}\n\n{why} Nothing was changed."
+        )));
+    }
+    if !recovery.is_confirmed {
         log.close().await.map_err(failed)?;
-        return Ok(format!(
-            "{found}\n\n\
-             Acknowledged writes that this node lacks will be lost, and their number is unknown. If another \
-             node or its disk can be restored, do that instead: it loses nothing.\n\
-             Nothing was changed. To force a new cluster from this node's data, repeat the command with --yes \
-             after --cluster-recover."
-        ));
+        let missing = missing.map_or(String::new(), |why| why + "\n");
+        return Ok(format!("{shown}\n\n{missing}{DRY_RUN}"));
     }
     let member = Member {
         id: draw_id(),
         ..found.own.clone()
     };
-    let votes = Votes(meta.clone());
-    let begun = remains.begin_anew(&*log, &votes, &member).await;
-    begun.map_err(failed)?;
-    membership::begin_anew(&meta, member.id, !stored_map(&meta).is_empty())
-        .await
-        .map_err(failed)?;
+    // The node's id comes last: until then it is no member of what its log says, and serves nothing.
+    let write = async {
+        let (votes, rebirth) = (Votes(meta.clone()), place.rebirth(found.written_ms));
+        remains.begin_anew(&*log, &votes, &member, rebirth).await?;
+        if !place.survey.map.is_empty() {
+            meta.put(STORED_MAP, place.survey.map.seeds()).await?;
+        }
+        fence::lift(&meta).await?;
+        membership::begin_anew(&meta, member.id, place.cluster_id()).await
+    };
+    write.await.map_err(failed)?;
     keep_no_longer(&*log)?;
     log.close().await.map_err(failed)?;
+    let (what, options) = match place.slots() == SlotRange::ALL {
+        true => (
+            "a single-node cluster",
+            " or with the original bootstrap options",
+        ),
+        false => ("the only member of its group", ""),
+    };
     Ok(format!(
-        "{found}\n\n\
-         This node is now a single-node cluster. Start it normally. Then start the others, each with an empty \
-         directory, with --join {address} or with the original bootstrap options.\n\
+        "{shown}\n\n\
+         This node is now {what}. Start it normally. Then start the others, each with an empty directory, with \
+         --join {address}{options}.\n\
          Delete the old nodes' remaining data: if restarted, a majority of them would continue as the old \
          cluster (split brain)."
     ))
 }
+
+const DRY_RUN: &str = "\
+Acknowledged writes that this node lacks will be lost, and their number is unknown. If another node or its disk can be \
+restored, do that instead: it loses nothing.
+Nothing was changed. To force a new cluster from this node's data, repeat the command with --yes after --cluster-recover.";
 
 /// What a node that may begin anew has, and who else is there.
 struct Found {
@@ -154,6 +188,8 @@ struct Found {
     written_ms: Option<u64>,
     /// The other voters, with the ends of their logs, or why they count as gone.
     others: Vec<(Member, Result<LogEnd, String>)>,
+    /// It is the only voter. Not so after a recovery that was cut short, which has given the vote to another id.
+    is_alone: bool,
     /// Those that are there are a quorum.
     has_quorum: bool,
     /// Those of them that withhold their votes, if the rest is no quorum.
@@ -162,20 +198,16 @@ struct Found {
 
 impl Found {
     async fn ask(
-        config: &Config,
+        transport: &Transport,
         own: Member,
         remains: &SurvivorState,
         end: Position,
         withholds_vote: bool,
-    ) -> Result<Found, Fatal> {
+    ) -> Found {
         let mut others = remains.voters();
+        let is_voter = others.iter().any(|voter| voter.id == own.id);
         others.retain(|voter| voter.id != own.id && voter.address != own.address);
-        let mut answers = Vec::new();
-        if let Some(transport) = listen(config, own.id, true, false).await? {
-            let asked = others.iter().map(|one| survey::log_end_of(&transport, one));
-            answers = join_all(asked).await;
-            transport.stop().await;
-        }
+        let answers = join_all(others.iter().map(|one| survey::log_end_of(transport, one))).await;
         let others: Vec<_> = others.into_iter().zip(answers).collect();
         let there = others.iter().filter(|(_, answer)| answer.is_ok());
         let mut there: BTreeSet<u64> = there.map(|(member, _)| member.id).collect();
@@ -192,6 +224,7 @@ impl Found {
         let withholding = withholding.iter().map(|one| one.address.clone()).collect();
         let payload = remains.last_payload.as_ref();
         let mut found = Found {
+            is_alone: is_voter && others.is_empty(),
             has_quorum: remains.is_quorum(&there),
             withholding,
             own,
@@ -200,7 +233,7 @@ impl Found {
             others,
         };
         found.has_quorum &= found.unfilled().is_none();
-        Ok(found)
+        found
     }
 
     /// Where the log of a witness ends that has more than all who are there with data.
@@ -215,25 +248,21 @@ impl Found {
         end_of(true).filter(|end| Some(*end) > end_of(false).max(Some(self.end)))
     }
 
-    /// Refuses what would give up more than has to be.
-    fn refuse(&self) -> Result<(), Fatal> {
-        if self.others.is_empty() {
-            return Err(Fatal::Setup(format!(
-                "{self}\n\nThis node is already a single-node cluster: start it normally."
-            )));
+    /// Why a recovery would give up more than has to be.
+    fn refusal(&self, recovery: &Recovery) -> Option<String> {
+        if self.is_alone {
+            let why = "This node is already a single-node cluster: start it normally.";
+            return recovery.as_group.is_none().then(|| why.into());
         }
         if self.has_quorum && !self.withholding.is_empty() {
-            return Err(Fatal::Setup(format!(
-                "{self}\n\nTogether with this node they form a quorum, but they elect no leader: {WITHHELD_VOTE}. \
-                 The rebooted nodes are {}. Nothing was changed.",
+            return Some(format!(
+                "Together with this node they form a quorum, but they elect no leader: {WITHHELD_VOTE}. The \
+                 rebooted nodes are {}.",
                 self.withholding.join(", ")
-            )));
+            ));
         }
         if self.has_quorum {
-            return Err(Fatal::Setup(format!(
-                "{self}\n\nTogether with this node they form a quorum: start it normally, and they elect a \
-                 leader. Nothing was changed."
-            )));
+            return Some("Together with this node they form a quorum: start it normally, and they elect a leader.".into());
         }
         let has_more = |(member, answer): &&(Member, Result<LogEnd, String>)| {
             !member.is_witness
@@ -241,19 +270,17 @@ impl Found {
                     .as_ref()
                     .is_ok_and(|other| other.position > Some(self.end))
         };
-        match self.others.iter().find(has_more) {
-            None => Ok(()),
-            Some((other, _)) => Err(Fatal::Setup(format!(
-                "{self}\n\n{} is more up to date than this node: recover the cluster there. Nothing was changed.",
-                other.address
-            ))),
-        }
+        let (other, _) = self.others.iter().find(has_more)?;
+        Some(format!(
+            "{} is more up to date than this node: recover the cluster there.",
+            other.address
+        ))
     }
 }
 
 impl std::fmt::Display for Found {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Position { term, index, .. } = self.end;
+        let (term, index) = (shown_term(self.end.term), self.end.index);
         write!(
             f,
             "{} has a log up to entry {index} of term {term}",
@@ -268,6 +295,7 @@ impl std::fmt::Display for Found {
             write!(f, "\n{}, a {kind}, ", other.address)?;
             match answer.as_ref().map(|end| end.position) {
                 Ok(Some(Position { term, index, .. })) => {
+                    let term = shown_term(term);
                     write!(
                         f,
                         "is reachable: its log ends at entry {index} of term {term}."

@@ -24,11 +24,12 @@ use crate::node::cluster::acks::Acks;
 use crate::node::cluster::bootstrap::Promise;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
+use crate::node::cluster::founding::Founding;
 use crate::node::cluster::membership::{self, Beginning, Cluster, Preference};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::touches::Touches;
 use crate::node::cluster::withheld_vote;
-use crate::node::groups::Groups;
+use crate::node::groups::{Groups, fence};
 use crate::node::order::sequencer::Sequencer;
 use crate::pubsub::Relay;
 use crate::raft::{
@@ -185,6 +186,7 @@ pub async fn start_raft_on(
 ) -> Result<Raft, Fatal> {
     let (log, meta, store) = (kept.log, kept.meta, kept.store);
     check_remembered(&meta, &*log, &store, config.dir())?;
+    fence::check(&meta)?;
     let catalog = CatalogKeeper::new(config)?;
     let address = membership::own_address(config)?;
     let is_new = log.last().is_none() && log.purged().is_none() && store.newest().is_none();
@@ -236,6 +238,7 @@ pub async fn start_raft_on(
             partitioner: OnceCell::new(),
             peer_withholds_until_ms: Cell::new(0),
             first_group_version: Cell::new(0),
+            founding: Founding::default(),
         });
         cluster.clone().enter(beginning, is_behind);
         cluster

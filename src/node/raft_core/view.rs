@@ -36,7 +36,11 @@ impl Raft {
     /// How this node sees the groups of its cluster now.
     pub fn topology(&self) -> Topology {
         let groups = self.groups.as_ref();
-        groups.map(|groups| groups.topology()).unwrap_or_default()
+        let alone = || Topology {
+            owned: Some(crate::slot::SlotRange::ALL),
+            ..Topology::default()
+        };
+        groups.map_or_else(alone, |groups| groups.topology())
     }
 
     /// How this node sees its cluster now.

@@ -171,7 +171,7 @@ impl Engine {
         if self.eventual.has(client.session.db) && is_eventual(spec) {
             return self.run_eventual(client, request);
         }
-        let is_plain = spec.is_single_key() && self.out.partition.slots.is_none();
+        let is_plain = spec.is_single_key() && self.out.partition.moves == 0;
         if is_plain || spec.route == Route::Session {
             return self.route_here(client, request, durability);
         }

@@ -26,10 +26,10 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         let placed = placement(spec, args);
+        if self.awaits_old_routes(client) {
+            return Flow::Wait;
+        }
         if self.out.partition.slots.is_some() {
-            if self.awaits_old_routes(client) {
-                return Flow::Wait;
-            }
             let is_elsewhere = !self.runs_here(placed);
             if spec.group == Group::Scripting {
                 self.note_scripts(spec, args, is_elsewhere);
@@ -55,15 +55,15 @@ impl Engine {
         slots.is_none_or(|slots| placed != Placement::Shared && placed.is_within(slots))
     }
 
-    /// Whether a connection has commands in flight that were routed before a split. They may yet be handed back and
-    /// forwarded, and nothing may overtake them.
+    /// Whether a connection has commands in flight that were routed before the group's slots changed. They may yet be
+    /// handed back or forwarded, and nothing may overtake them.
     #[inline]
     pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
-        let slots = self.out.partition.slots.unwrap_or_default();
-        if client.forwarding.routed_by != slots && (client.has_ordered() || client.has_remote()) {
+        let moves = self.out.partition.moves;
+        if client.forwarding.routed_at != moves && (client.has_ordered() || client.has_remote()) {
             return true;
         }
-        client.forwarding.routed_by = slots;
+        client.forwarding.routed_at = moves;
         false
     }
 
@@ -178,6 +178,7 @@ impl Engine {
             placement: placed,
             command,
             level,
+            frozen_in: None,
         });
     }
 
@@ -227,6 +228,7 @@ impl Engine {
                 placement: Placement::Slot(slot),
                 command,
                 level: level.min(Durability::High),
+                frozen_in: None,
             });
         });
     }

@@ -459,6 +459,7 @@ impl Engine {
                 placement: placed,
                 command,
                 level: Durability::Low,
+                frozen_in: None,
             });
         }
         Flow::Continue

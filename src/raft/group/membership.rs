@@ -369,7 +369,7 @@ fn refuse_few_with_data(
 
 fn refuse_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
     match members.get_node(&id).and_then(|node| node.leaves_for) {
-        Some(group) => invalid(format!("node {id} is leaving for group {group}")),
+        Some(to) => invalid(format!("node {id} is leaving for group {}", to.group)),
         None => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ use openraft::raft::{
 };
 use openraft::{AsyncRuntime, ChangeMembers, EntryPayload};
 
-use crate::raft::lineage::{self, group_of};
+use crate::raft::lineage::{self, Destination, epoch_of, group_of};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{Entry, LogId, Membership, Node, Types, Vote};
 
@@ -46,6 +46,22 @@ impl Group {
         at.map_or(0, |at| group_of(at.leader_id.term))
     }
 
+    /// The epoch of this group, by the same membership entry as its id.
+    pub fn epoch(&self) -> u32 {
+        let at = *self.members_now().log_id();
+        at.map_or(0, |at| epoch_of(at.leader_id.term))
+    }
+
+    /// Whether the membership is still the one that the cluster was bootstrapped with.
+    pub fn has_first_members(&self) -> bool {
+        self.members_now().log_id().is_some_and(|at| at.index == 0)
+    }
+
+    /// The new group of the members that are marked as leaving.
+    pub fn split_under_way(&self) -> Option<Destination> {
+        lineage::leaving_group(self.members_now().membership())
+    }
+
     /// Whether a split entry has this node leave, and it has not forked yet.
     pub fn is_leaving_group(&self) -> bool {
         self.destination(self.members_now().membership()).is_some()
@@ -59,18 +75,23 @@ impl Group {
         node.is_some_and(|node| node.leaves_for.is_none())
     }
 
-    /// Has the learners `ids` leave as the voters of `group`, and resolves once that is committed. Whatever the result,
-    /// [`Group::replicates_to`] reflects it by then.
+    /// Has the learners `ids` leave as the voters of `group`, and resolves once that is committed. For `epoch`, see
+    /// [`Destination`]. Whatever the result, [`Group::replicates_to`] reflects it by then.
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] if one is no learner with data, or another split is under way.
-    pub async fn split(&self, ids: &[u64], group: u16) -> Result<(), ChangeError> {
+    pub async fn split(
+        &self,
+        ids: &[u64],
+        group: u16,
+        epoch: Option<u32>,
+    ) -> Result<(), ChangeError> {
         let _changing = self.begin_change().await?;
         let members = self.members_now();
         if lineage::leaving_group(members.membership()).is_some() {
             return invalid("another split is in progress");
         }
-        if group <= self.id() {
+        if group <= self.id() || epoch.is_some_and(|epoch| epoch <= self.epoch()) {
             return invalid(format!("group {group} cannot split from {}", self.id()));
         }
         let mut marked = BTreeMap::new();
@@ -81,7 +102,7 @@ impl Group {
                 return invalid(format!("node {id} is not a learner with data"));
             };
             let node = Node {
-                leaves_for: Some(group),
+                leaves_for: Some(Destination { group, epoch }),
                 ..node.clone()
             };
             marked.insert(*id, node);
@@ -111,14 +132,17 @@ impl Group {
             (*effective.log_id(), effective.membership().clone())
         });
         if let Ok((Some(at), membership)) = asked.await
-            && let Some(group) = self.destination(&membership)
+            && let Some(to) = self.destination(&membership)
         {
-            self.vote_state.splitting.stops.replace(vec![(at, group)]);
+            self.vote_state
+                .splitting
+                .stops
+                .replace(vec![(at, to.group)]);
         }
     }
 
     /// The group that this node leaves for according to `membership`.
-    fn destination(&self, membership: &Membership) -> Option<u16> {
+    fn destination(&self, membership: &Membership) -> Option<Destination> {
         membership.get_node(self.raft.node_id())?.leaves_for
     }
 
@@ -134,7 +158,7 @@ impl Group {
             None => {
                 let names_this = |(place, entry): (usize, &Entry)| match &entry.payload {
                     EntryPayload::Membership(membership) => {
-                        let group = self.destination(membership)?;
+                        let group = self.destination(membership)?.group;
                         (group > sender).then_some(((entry.log_id, group), place))
                     }
                     _ => None,
@@ -155,12 +179,12 @@ impl Group {
     /// The split entry that names this node, if its log ends with one; the fork entry that follows it.
     fn pending_fork(&self) -> Option<(LogId, Entry)> {
         let members = self.members_now();
-        let (split, group) = (
+        let (split, to) = (
             (*members.log_id())?,
             self.destination(members.membership())?,
         );
         let fork = Entry {
-            log_id: lineage::fork_id(split, group),
+            log_id: lineage::fork_id(split, to),
             payload: EntryPayload::Membership(lineage::fork_membership(members.membership())?),
         };
         Some((split, fork))

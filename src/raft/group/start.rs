@@ -10,7 +10,7 @@ use openraft::errors::Fatal as RaftFatal;
 use openraft::{AsyncRuntime, EntryPayload, Raft};
 
 use crate::error::Fatal;
-use crate::log::{Log, Position};
+use crate::log::{Log, Position, Record};
 use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::machine::Machine;
 use crate::raft::peers::{Addresses, Network, Peers};
@@ -154,12 +154,17 @@ pub(in crate::raft) async fn write_membership(
         log_id: position.into(),
         payload: EntryPayload::Membership(membership),
     };
+    append(log, vec![types::record(entry)]).await
+}
+
+/// Appends to the log of a group that does not run.
+pub(in crate::raft) async fn append(log: &dyn Log, records: Vec<Record>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     let done = move |result| {
         // The receiver waits below; it cannot be gone.
         let _ = done.send(result);
     };
-    log.append(vec![types::record(entry)], Box::new(done));
+    log.append(records, Box::new(done));
     written
         .await
         .map_err(|_| io::Error::other("the log dropped the write"))?

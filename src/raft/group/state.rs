@@ -180,7 +180,7 @@ impl Group {
             MemberState {
                 member: node.member(id),
                 is_voter: voters.contains(&id),
-                leaves_for: node.leaves_for,
+                leaves_for: node.leaves_for.map(|to| to.group),
                 matched_index,
                 last_contact_ms,
                 is_reachable: last_contact_ms.is_some_and(|ms| ms < lease_ms),

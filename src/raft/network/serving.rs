@@ -239,7 +239,10 @@ impl Session {
     fn dispatch(&self, kind: Kind, payload: Bytes) -> Result<Served, Garbage> {
         let content = |_error| Garbage::Content(kind as u8);
         let Some(serving) = self.shared.serving.borrow().clone() else {
-            return Ok(refuse("this node is starting or stopping"));
+            return Ok(match (kind, &*self.shared.stand_in.borrow()) {
+                (Kind::Call, Some(handler)) => handler.call(self.from, payload),
+                _ => refuse("this node is starting or stopping"),
+            });
         };
         Ok(match kind {
             Kind::Append => {

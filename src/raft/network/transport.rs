@@ -77,6 +77,8 @@ pub(super) struct Shared {
     second_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub serving: RefCell<Option<Serving>>,
+    /// Who answers calls on a node without a running group.
+    pub stand_in: RefCell<Option<Rc<dyn PeerHandler>>>,
     /// When each node last asked something of this one ([`PeerHandler::call`]).
     pub asked: RefCell<HashMap<u64, Instant>>,
     /// Connections from peers, by number.
@@ -166,6 +168,7 @@ impl Transport {
             second_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
             serving: RefCell::default(),
+            stand_in: RefCell::default(),
             asked: RefCell::default(),
             accepted: RefCell::default(),
             accepted_next: Cell::new(0),
@@ -218,6 +221,11 @@ impl Transport {
             #[cfg(feature = "sim")]
             acknowledged_early: Rc::default(),
         });
+    }
+
+    /// From now on has `handler` answer other nodes' calls, on a node that runs no group.
+    pub fn serve_calls(&self, handler: Rc<dyn PeerHandler>) {
+        self.0.stand_in.replace(Some(handler));
     }
 
     /// One request to a node by its address, also before ids are known. Requests to one address

@@ -491,7 +491,7 @@ fn a_wiped_member_is_superseded_unless_it_is_leaving() {
         until(|| (all(leader) == [1, 2, 3, 5]).then_some(())).await;
         assert_eq!(group.last_index(), before + 1, "in one entry");
 
-        group.split(&[5], 8192).await.expect("split");
+        group.split(&[5], 8192, None).await.expect("split");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
         assert_eq!(group.supersede(5, at(6, 4)).await, Err(leaving));
         assert_eq!(all(leader), [1, 2, 3, 5]);

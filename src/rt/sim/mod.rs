@@ -74,6 +74,10 @@ pub enum Bug {
     VoteForShorterLog,
     /// The nodes that a split names start their group before the split is committed.
     ForkBeforeCommit,
+    /// A new group serves its slots whatever the old one has decided.
+    OwnWithoutDecision,
+    /// A forced recovery does not ask the other groups.
+    RecoverWithoutSurvey,
     /// A leader logs batches of nodes that leave in a split after the split entry.
     LeaverForwards,
     /// A received checkpoint is acknowledged when its installation has begun.

@@ -4,6 +4,7 @@ use crate::clock;
 use crate::error::WITHHELD_VOTE;
 use crate::limits::CLOCK_SKEW_WARN_MS;
 
+use super::groups::Claim;
 use super::groups::Group;
 use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
 
@@ -25,6 +26,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// What could not be learned. It does not affect the health.
     pub notes: Vec<String>,
+    /// What the group's best-informed node says of its slots and its catalog; `None` from an older release.
+    pub claim: Option<Claim>,
     pub cluster_id: Option<String>,
     pub term: Option<u64>,
     pub committed_index: Option<u64>,
@@ -89,6 +92,7 @@ impl Report {
             committed_index: view.number("raft_committed_index"),
             leader: leader.and_then(text),
             backup: backup(&answered),
+            claim: Claim::of(view),
             ..Report::default()
         };
         if view.members().next().is_none() {

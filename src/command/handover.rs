@@ -1,0 +1,103 @@
+//! The internal commands by which slots change hands (`catalog/handover.rs`). Numbers in their arguments are decimal.
+//!
+//! A command does nothing if the catalog has moved on, so a leader may propose it from an outdated view, or twice.
+
+use crate::catalog::{Catalog, Change, Handover, version};
+use crate::resp::{Args, Error, Reply};
+
+use super::context::Context;
+use super::partition::{ON_CATALOG, number};
+use super::spec::{Outcome, Spec};
+
+/// `__freeze group epoch` stands for a split entry.
+pub const FREEZE: u16 = 558;
+/// `__await group epoch` stands for a fork entry.
+pub const AWAIT: u16 = 559;
+/// `__give group epoch address..` decides a split, and returns 1 if the slots are given, now or earlier.
+pub const GIVE: u16 = 560;
+/// `__abort group epoch` decides a split, and returns the same.
+pub const ABORT: u16 = 561;
+/// `__own`: the new group serves its slots.
+pub const OWN: u16 = 562;
+/// `__cede group epoch`: that group has slots which this one still claims.
+pub const CEDE: u16 = 563;
+/// `__become group`: a restored cluster becomes that group.
+pub const BECOME: u16 = 564;
+/// `__adopt copy`: takes another group's shared catalog, unless that is older.
+pub const ADOPT: u16 = 565;
+/// `__outrank revision`: raises the shared catalog's revision past that one, and past its own.
+pub const OUTRANK: u16 = 566;
+
+type Handler = for<'k> fn(&'k mut Context<'_>, Args<'_>) -> Outcome<'k>;
+
+const fn spec(id: u16, name: &'static str, arity: i32, handler: Handler) -> Spec {
+    Spec {
+        version: version::THIRD,
+        handler: Some(handler),
+        ..super::partition::spec(id, name, arity, ON_CATALOG)
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    spec(FREEZE, "__freeze", 3, |context, args| {
+        step(context, args, Catalog::freezing)
+    }),
+    spec(AWAIT, "__await", 3, |context, args| {
+        step(context, args, Catalog::awaiting)
+    }),
+    spec(GIVE, "__give", -3, |context, args| {
+        step(context, args, |catalog, one| {
+            catalog.giving(one, args.iter_from(3))
+        })
+    }),
+    spec(ABORT, "__abort", 3, |context, args| {
+        step(context, args, Catalog::aborting)
+    }),
+    spec(OWN, "__own", 1, |context, _| {
+        apply(context, Catalog::owning)
+    }),
+    spec(CEDE, "__cede", 3, |context, args| {
+        step(context, args, Catalog::ceding)
+    }),
+    spec(BECOME, "__become", 2, |context, args| {
+        let id = number(args)?;
+        apply(context, |catalog| catalog.becoming(id))
+    }),
+    spec(ADOPT, "__adopt", 2, |context, args| {
+        let copy =
+            Change::from_bytes(args.get(1)).map_err(|why| Error::new(format!("ERR {why}")))?;
+        apply(context, |catalog| catalog.adopting(copy))
+    }),
+    spec(OUTRANK, "__outrank", 2, |context, args| {
+        let revision: u64 = number(args)?;
+        apply(context, |catalog| {
+            Some(Change::past_revision(revision.max(catalog.revision())))
+        })
+    }),
+];
+
+fn apply(
+    context: &mut Context<'_>,
+    change: impl FnOnce(&Catalog) -> Option<Change>,
+) -> Outcome<'static> {
+    if let Some(change) = change(context.latest_catalog()) {
+        context.change_catalog(change)?;
+    }
+    Ok(Reply::Ok)
+}
+
+/// Takes a step of the split that the arguments name.
+fn step(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    change: impl FnOnce(&Catalog, Handover) -> Option<Change>,
+) -> Outcome<'static> {
+    let handover = Handover {
+        group: number(args)?,
+        epoch: number(args.skip(1))?,
+    };
+    apply(context, |catalog| change(catalog, handover))?;
+    Ok(Reply::Int(
+        context.latest_catalog().is_given(handover).into(),
+    ))
+}

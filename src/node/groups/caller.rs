@@ -1,0 +1,39 @@
+//! What a node says of itself when it asks for a group's report. Releases before cluster version 3 neither send nor read it.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 2, 4 | its group, and that group's epoch |
+//! | 2 | the silent group that it takes the receiver for a member of, or 2^16-1 |
+//! | .. | its address |
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use crate::address::NodeAddress;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Caller {
+    pub group: u16,
+    pub epoch: u32,
+    pub claimed: Option<u16>,
+    pub address: NodeAddress,
+}
+
+impl Caller {
+    pub fn write(&self, out: &mut BytesMut) {
+        out.put_u16_le(self.group);
+        out.put_u32_le(self.epoch);
+        out.put_u16_le(self.claimed.unwrap_or(u16::MAX));
+        out.put_slice(self.address.to_string().as_bytes());
+    }
+
+    /// The caller in a whole request for reports.
+    pub fn of(request: &[u8]) -> Option<Caller> {
+        let mut rest = request.strip_prefix(&[super::GROUPS])?.get(9..)?;
+        Some(Caller {
+            group: rest.try_get_u16_le().ok()?,
+            epoch: rest.try_get_u32_le().ok()?,
+            claimed: Some(rest.try_get_u16_le().ok()?).filter(|id| *id != u16::MAX),
+            address: str::from_utf8(rest).ok()?.parse().ok()?,
+        })
+    }
+}

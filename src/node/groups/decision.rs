@@ -1,0 +1,223 @@
+//! The end of a split: the new group asks for its slots, and the old group gives them or aborts (`catalog/handover.rs`).
+//!
+//! The new group asks once its fork entry is committed. The old group's leader aborts if that takes too long, or on
+//! `RAFT SPLIT ABORT`. Whichever of the two is first in the old group's log counts.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::catalog::{Decision, Handover};
+use crate::clock;
+use crate::command::handover::{ABORT, GIVE, OWN};
+use crate::command::mutation;
+use crate::error::Unavailable;
+use crate::limits::{GOSSIP_MS, SPLIT_DECISION_MS, SPLIT_WAIT_MS};
+use crate::node::cluster::rpc;
+use crate::raft::{ChangeError, Destination, MemberState};
+use crate::resp::owned::Reply;
+use crate::rt::{self, net};
+
+use super::fence::START_EMPTY;
+use super::split::{invalid, late};
+use super::{DECIDE, Groups, done};
+
+const GIVEN: u8 = 1;
+const ABORTED: u8 = 2;
+
+impl Groups {
+    /// Runs a step of a split in this group's log. Returns whether the slots are given.
+    ///
+    /// # Errors
+    /// As [`Groups::run`].
+    pub(super) async fn step(
+        &self,
+        id: u16,
+        handover: Handover,
+        more: &[String],
+    ) -> Result<bool, ChangeError> {
+        let numbers = [handover.group.to_string(), handover.epoch.to_string()];
+        let arguments: Vec<&[u8]> = numbers.iter().chain(more).map(String::as_bytes).collect();
+        match self.run(id, &arguments).await? {
+            Reply::Int(is_given) => Ok(is_given == 1),
+            _ => late("unexpected reply"),
+        }
+    }
+
+    /// The split that this node's new group waits for, and the group that decides it.
+    pub(super) fn awaited(&self) -> Option<(Handover, u16)> {
+        let catalog = self.catalog.borrow();
+        // Without a quorum the fork entry is not applied.
+        let forked = catalog
+            .undecided()
+            .filter(|one| one.group == self.group().id());
+        catalog
+            .awaited()
+            .or(forked.map(|one| (one, catalog.slots().start)))
+    }
+
+    /// In the new group: asks the old one, and acts on its answer. A node without a leader only finds out about an abort.
+    pub(super) async fn ask_for_slots(
+        self: &Rc<Self>,
+        handover: Handover,
+        parent: u16,
+    ) -> Result<(), ChangeError> {
+        let term = self.group().standing().term;
+        let is_ready = self.leads() && self.catalog().awaited().is_some();
+        if !is_ready {
+            rt::sleep(Duration::from_millis(GOSSIP_MS)).await;
+        }
+        let decision = self.ask_parent(handover, parent, is_ready).await;
+        #[cfg(feature = "sim")]
+        let decision = match rt::sim::has(rt::sim::Bug::OwnWithoutDecision) {
+            true => Some(Decision::Given),
+            false => decision,
+        };
+        match decision {
+            Some(Decision::Given) if is_ready => {
+                let mut own = Vec::new();
+                mutation::write_slices(&mut own, OWN, mutation::MANY, 0, &[]);
+                let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(own, term)).await;
+                logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
+                self.wait_until(SPLIT_WAIT_MS, || self.awaited().is_none()).await;
+            }
+            Some(Decision::Aborted) => self.fence(format!(
+                "the split that named this node for group {} was aborted, and group {parent} has kept the slots. \
+                 {START_EMPTY}",
+                handover.group
+            )),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn ask_parent(
+        self: &Rc<Self>,
+        handover: Handover,
+        parent: u16,
+        is_ready: bool,
+    ) -> Option<Decision> {
+        let ask = async |to| {
+            let mut request = self.request(DECIDE);
+            request.put_u16_le(parent);
+            request.put_u16_le(handover.group);
+            request.put_u32_le(handover.epoch);
+            request.put_u8(is_ready.into());
+            let timeout = Duration::from_millis(GOSSIP_MS);
+            net::within(timeout, self.ask(&to, request)).await?.ok()
+        };
+        let leader = self.leader_of(parent).map(|(_, address)| address);
+        let mut answer = ask(leader.or_else(|| self.next_member(parent))?).await?;
+        if let Some(leader) = rpc::leader_named(&answer) {
+            answer = ask(leader).await?;
+        }
+        match rpc::done(&answer)? {
+            [GIVEN] => Some(Decision::Given),
+            [ABORTED] => Some(Decision::Aborted),
+            _ => None,
+        }
+    }
+
+    /// In the old group: answers that question.
+    pub(super) async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
+        let mut read = || {
+            let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
+            let epoch = body.try_get_u32_le().ok()?;
+            Some((
+                parent,
+                Handover { group, epoch },
+                body.try_get_u8().ok()? == 1,
+            ))
+        };
+        let Some((parent, handover, is_ready)) = read() else {
+            return rpc::text("truncated request");
+        };
+        if !self.leads() || self.group().id() != parent {
+            let leader = self
+                .group()
+                .leader()
+                .filter(|_| self.group().id() == parent);
+            return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
+        }
+        if !is_ready {
+            let is_aborted = self.catalog().decision(handover) == Some(Decision::Aborted);
+            return done(if is_aborted { &[ABORTED] } else { &[] });
+        }
+        let members = self.group().state().members.into_iter();
+        let leaves = |one: &MemberState| one.leaves_for == Some(handover.group);
+        let addresses: Vec<String> = members
+            .filter(leaves)
+            .map(|one| one.member.address)
+            .collect();
+        match self.step(GIVE, handover, &addresses).await {
+            Ok(is_given) => done(&[if is_given { GIVEN } else { ABORTED }]),
+            Err(why) => rpc::text(&why.to_string()),
+        }
+    }
+
+    /// On the old group's leader: whether it has waited too long for the new group. About ten times a second.
+    pub(super) fn is_overdue(&self, handover: Handover) -> bool {
+        let (now_ms, waiting) = (clock::steady_ms(), (handover, self.group().standing().term));
+        let since = self
+            .undecided_since
+            .get()
+            .filter(|(known, _)| *known == waiting);
+        let since_ms = since.map_or(now_ms, |(_, since_ms)| since_ms);
+        self.undecided_since.set(Some((waiting, since_ms)));
+        now_ms - since_ms > SPLIT_DECISION_MS
+    }
+
+    /// Aborts a split, unless its slots are given.
+    pub(super) async fn abort(&self, handover: Handover, why: &str) -> Result<(), ChangeError> {
+        let group = handover.group;
+        if self.step(ABORT, handover, &[]).await? {
+            return invalid(format!(
+                "the split cannot be aborted: group {group} has its slots"
+            ));
+        }
+        tracing::warn!("split aborted {why}: this group serves the slots from {group} on again");
+        Ok(())
+    }
+
+    /// `RAFT SPLIT ABORT`
+    pub(super) async fn abort_on_request(&self) -> Result<(), ChangeError> {
+        // A forced recovery removes the marked learners, but does not decide.
+        let unmarked = self
+            .catalog()
+            .undecided()
+            .map(|Handover { group, epoch }| Destination {
+                group,
+                epoch: Some(epoch),
+            });
+        let Some(Destination { group, epoch }) = self.group().split_under_way().or(unmarked) else {
+            return invalid("no split is waiting for its new group");
+        };
+        let Some(epoch) = epoch else {
+            return invalid(
+                "a split of a bootstrap, or below cluster version 3, cannot be aborted",
+            );
+        };
+        self.abort(Handover { group, epoch }, "on request").await?;
+        // The learners can join again once they are removed.
+        self.wait_until(SPLIT_WAIT_MS, || self.group().split_under_way().is_none())
+            .await;
+        Ok(())
+    }
+
+    /// Waits for the decision on a split that this node has proposed.
+    ///
+    /// # Errors
+    /// It was aborted, or is still undecided.
+    pub(super) async fn await_decision(&self, handover: Handover) -> Result<(), ChangeError> {
+        let decision = || self.catalog.borrow().decision(handover);
+        self.wait_until(SPLIT_DECISION_MS + SPLIT_WAIT_MS, || decision().is_some())
+            .await;
+        match decision().ok_or(Unavailable::Uncertain)? {
+            Decision::Given => Ok(()),
+            Decision::Aborted => invalid(
+                "the split was aborted before the new group started: this group has kept its slots",
+            ),
+        }
+    }
+}

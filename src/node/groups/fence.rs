@@ -1,0 +1,112 @@
+//! Stops a node whose data must never be served again, and keeps it from starting.
+//!
+//! That is a node of a group that was recovered or restored without it, of a split that was aborted, or of a cluster that
+//! was bootstrapped at the addresses of a lost group. Its directory is left as it is.
+
+use std::io;
+use std::rc::Rc;
+
+use crate::error::Fatal;
+use crate::log::meta::Meta;
+use crate::raft::{epoch_of, group_of};
+use crate::rt;
+
+use super::Groups;
+use super::caller::Caller;
+
+/// Key of the reason in the meta store. Empty or absent on any other node.
+const FENCED: &str = "fenced";
+
+pub(super) const START_EMPTY: &str =
+    "To use this node again, start it with an empty directory and --join";
+
+/// # Errors
+/// The reason, if the node has been fenced.
+pub fn check(meta: &Meta) -> Result<(), Fatal> {
+    match meta.get(FENCED).filter(|why| !why.is_empty()) {
+        Some(why) => Err(Fatal::Setup(String::from_utf8_lossy(&why).into())),
+        None => Ok(()),
+    }
+}
+
+/// Lets the node start again, after a forced recovery from it.
+///
+/// # Errors
+/// As the disk.
+pub async fn lift(meta: &Meta) -> io::Result<()> {
+    match check(meta) {
+        Ok(()) => Ok(()),
+        Err(_) => meta.put(FENCED, Vec::new()).await,
+    }
+}
+
+impl Groups {
+    /// Why this node has to stop, if it has.
+    #[inline]
+    pub fn fenced(&self) -> Option<&str> {
+        self.fenced.get().map(String::as_str)
+    }
+
+    pub(super) fn fence(self: &Rc<Self>, why: String) {
+        if self.is_fencing.replace(true) {
+            return;
+        }
+        self.update_gate();
+        let groups = self.clone();
+        rt::spawn(async move {
+            let stored = groups.cluster.meta.put(FENCED, why.clone().into());
+            if let Some(Err(error)) = groups.unless_stopped(stored).await {
+                tracing::warn!("cannot persist that this node is fenced: {error}");
+            }
+            groups.fenced.get_or_init(|| why);
+            groups.rpc().sequencer.parker.notify();
+        });
+    }
+
+    /// Fences this node if the map has its group in a later epoch. The term tells its own: while it catches up, its log
+    /// may still end in an earlier one.
+    pub(super) fn fence_if_superseded(self: &Rc<Self>) {
+        let (term, map) = (self.group().standing().term, self.cluster.map.borrow());
+        let (id, own) = (group_of(term), epoch_of(term));
+        let Some(later) = map.epoch(id).filter(|epoch| *epoch > own && term > 0) else {
+            return;
+        };
+        // A learner that has yet to meet the split which names it belongs to another group.
+        if map.members().any(|(_, one)| one.id == self.cluster.own.id) {
+            return;
+        }
+        drop(map);
+        self.fence(format!(
+            "group {id} goes on in epoch {later} without this node, which has the data of epoch {own}. {START_EMPTY}"
+        ));
+    }
+
+    /// A group of another cluster takes this node's address for that of a member of its group `claimed`.
+    pub(super) fn heed_claim(self: &Rc<Self>, caller: &Caller, claimed: u16) {
+        let (cluster, by) = (&self.cluster, caller.address.client());
+        let what = format!(
+            "this node's address belongs to group {claimed} of the partitioned cluster of {by}"
+        );
+        let advice = format!(
+            "If all nodes of that group have lost their data, restore it from a backup: see --cluster-recover \
+             --as-group {claimed}. For a new cluster, stop the old one first"
+        );
+        let is_news = cluster.founding.note_claim();
+        if self.group().state().members.is_empty() {
+            if is_news {
+                tracing::warn!("{what}, so it does not bootstrap another. {advice}");
+            }
+        } else if cluster.cluster_id.known() == 0 && !self.group().has_first_members() {
+            // It has rejoined that group, and has yet to learn the cluster's id.
+        } else if cluster.is_new && cluster.founding.is_recent() && self.group().has_first_members()
+        {
+            if cluster.cluster_id.known() != 0 {
+                self.fence(format!(
+                    "{what}, but it has bootstrapped another. {advice}, and empty this directory"
+                ));
+            }
+        } else if is_news {
+            tracing::error!("{what}, but it is in another cluster: both may serve the same keys");
+        }
+    }
+}

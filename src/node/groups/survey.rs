@@ -1,0 +1,172 @@
+//! Finds the groups of a cluster, for a node that does not run and is about to be recovered.
+//!
+//! It asks every node that it has heard of for its map, and then the nodes in those maps. It also listens: a group that
+//! has split off unbeknown to this node probes its address.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::{LocalBoxFuture, join_all, ready};
+
+use crate::address::NodeAddress;
+use crate::catalog::Change;
+use crate::limits::{BATCH_PATIENCE_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
+use crate::node::cluster::group_map::GroupMap;
+use crate::node::cluster::rpc;
+use crate::node::cluster::survey::{Introduction, hello};
+use crate::node::cluster::view::MemberView;
+use crate::raft::{PeerHandler, Transport};
+use crate::rt::{self, net};
+
+use super::caller::Caller;
+use super::{GROUPS, SHARED_CATALOG};
+
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+/// What is known of a cluster.
+pub struct Survey {
+    pub map: GroupMap,
+    /// `None` until a node of a partitioned cluster has told it.
+    pub cluster_id: Option<u64>,
+    /// The nodes that have answered in the last round, of whichever cluster.
+    answered: BTreeMap<NodeAddress, Introduction>,
+}
+
+/// Notes the nodes that ask for reports.
+#[derive(Default)]
+struct Listener(RefCell<BTreeSet<NodeAddress>>);
+
+impl PeerHandler for Listener {
+    fn call(&self, _from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
+        self.0
+            .borrow_mut()
+            .extend(Caller::of(&request).map(|caller| caller.address));
+        Box::pin(ready(Err("this node is being recovered".into())))
+    }
+}
+
+impl Survey {
+    /// What a node's disk says.
+    pub fn new(map: GroupMap, cluster_id: Option<u64>) -> Survey {
+        Survey {
+            map,
+            cluster_id,
+            answered: BTreeMap::new(),
+        }
+    }
+
+    /// Asks `contacts` and the nodes that they know, until every group but `group` has answered or the time is up.
+    pub async fn run(
+        &mut self,
+        transport: &Transport,
+        own: &NodeAddress,
+        group: u16,
+        contacts: BTreeSet<NodeAddress>,
+    ) {
+        let (listener, begun) = (Rc::new(Listener(contacts.into())), Instant::now());
+        transport.serve_calls(listener.clone());
+        let mut asked = BTreeSet::new();
+        loop {
+            let mut known = listener.0.borrow().clone();
+            known.extend(self.map.members().map(|(_, one)| one.address.clone()));
+            known.remove(own);
+            let is_complete = self
+                .map
+                .ids()
+                .all(|id| id == group || self.leader(id).is_some());
+            let until_ms = if is_complete {
+                SURVEY_LISTEN_MS
+            } else {
+                SURVEY_MS_MAX
+            };
+            if known.is_subset(&asked) && begun.elapsed() > Duration::from_millis(until_ms) {
+                return;
+            }
+            self.ask(transport, &known).await;
+            asked.extend(known);
+            rt::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    async fn ask(&mut self, transport: &Transport, nodes: &BTreeSet<NodeAddress>) {
+        let ask = async |address: &NodeAddress| {
+            let told = hello(transport, address).await.ok()?;
+            let mut question = request(GROUPS, told.cluster_id);
+            question.put_u8(true.into());
+            let answer = transport.call(address, question.freeze()).await.ok()?;
+            Some((address.clone(), told, answer))
+        };
+        let timeout = Duration::from_millis(GOSSIP_MS);
+        let answers = join_all(
+            nodes
+                .iter()
+                .map(|address| net::within(timeout, ask(address))),
+        )
+        .await;
+        self.answered.clear();
+        for (address, told, answer) in answers.into_iter().flatten().flatten() {
+            let reports = rpc::done(&answer).filter(|reports| reports.len() > 1);
+            if let Some(reports) = reports
+                && *self.cluster_id.get_or_insert(told.cluster_id) == told.cluster_id
+            {
+                self.map.merge_encoded(reports);
+            }
+            self.answered.insert(address, told);
+        }
+    }
+
+    /// Whether any node has answered at this address.
+    pub fn has_answered(&self, address: &str) -> bool {
+        address
+            .parse()
+            .is_ok_and(|address| self.answered.contains_key(&address))
+    }
+
+    /// Whether this member has answered itself.
+    pub fn is_running(&self, member: &MemberView) -> bool {
+        self.answered
+            .get(&member.address)
+            .is_some_and(|told| told.node_id == member.id)
+    }
+
+    /// The leader of a group, if it has answered.
+    pub fn leader(&self, id: u16) -> Option<&MemberView> {
+        self.map.leader(id).filter(|leader| self.is_running(leader))
+    }
+
+    /// The newest version that all nodes of the cluster which have answered speak.
+    pub fn spoken(&self) -> Option<u16> {
+        let members = self
+            .answered
+            .values()
+            .filter(|told| Some(told.cluster_id) == self.cluster_id);
+        members.map(|told| told.speaks).min()
+    }
+
+    /// The newest copy of the shared catalog that a leader has; the first group's, if that has one.
+    pub async fn shared_catalog(&self, transport: &Transport) -> Option<Bytes> {
+        let led = self
+            .map
+            .ids()
+            .filter_map(|id| Some((self.map.report(id)?, self.leader(id)?)));
+        let (_, leader) = led.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
+        let call = transport.call(
+            &leader.address,
+            request(SHARED_CATALOG, self.cluster_id?).freeze(),
+        );
+        let answer = net::within(Duration::from_millis(BATCH_PATIENCE_MS), call)
+            .await?
+            .ok()?;
+        let copy = answer.slice_ref(rpc::done(&answer)?);
+        Change::from_bytes(&copy).is_ok().then_some(copy)
+    }
+}
+
+fn request(kind: u8, cluster_id: u64) -> BytesMut {
+    let mut request = BytesMut::from(&[kind][..]);
+    request.put_u64_le(cluster_id);
+    request
+}

@@ -1,0 +1,61 @@
+//! Holds a node's batches in its queue while its group may not serve.
+//!
+//! A new group hands back every command until it owns its slots. A pipeline that reached its log on both sides of that
+//! point would run out of order, so the commands wait here instead.
+
+use futures::channel::oneshot;
+
+use crate::error::Unavailable;
+use crate::raft::group_of;
+
+use super::entry;
+use super::forward::{Foreign, ForeignAnswer};
+use super::sequencer::{Sequencer, State};
+
+/// When batches may leave the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gate {
+    Open,
+    /// While the node is in this group, which its catalog shows to own slots.
+    In(u16),
+    Closed,
+}
+
+impl Sequencer {
+    pub fn set_gate(&self, gate: Gate) {
+        let mut state = self.state.borrow_mut();
+        if std::mem::replace(&mut state.gate, gate) != gate {
+            state.deliver_reads();
+            state.fresh = true;
+            self.parker.notify();
+        }
+    }
+
+    /// On the leader of `term`: logs an internal command ahead of the held batches. Resolves once it is committed.
+    pub fn bypass_gate(
+        &self,
+        command: Vec<u8>,
+        term: u64,
+    ) -> oneshot::Receiver<Result<(), Unavailable>> {
+        let (sender, ended) = oneshot::channel();
+        self.submit_foreign(Foreign {
+            name: entry::LEADER,
+            commands: command.into(),
+            sync: true,
+            term,
+            answer: ForeignAnswer::new(sender, 1),
+        });
+        ended
+    }
+}
+
+impl State {
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        match self.gate {
+            Gate::Open => false,
+            Gate::In(group) => group != group_of(self.standing.term.max(self.position.term)),
+            Gate::Closed => true,
+        }
+    }
+}

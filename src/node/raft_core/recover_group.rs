@@ -1,0 +1,344 @@
+//! `--cluster-recover` in a partitioned cluster: the place that the recovered group takes among the others.
+//!
+//! The survivor's log may lack splits and changes of the shared catalog, and a backup lacks more. So the recovery asks the
+//! other groups, and ends the log with an entry that cedes their slots and adopts their catalog. The group goes on in a new
+//! epoch, which fences whatever is left of its old nodes.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::address::NodeAddress;
+use crate::catalog::{Change, Handover, version};
+use crate::clock;
+use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN};
+use crate::command::partition::RELEASE;
+use crate::command::{CATALOG, mutation};
+use crate::config::{Config, Recovery};
+use crate::limits::RECOVERY_EPOCHS;
+use crate::log::meta::Meta;
+use crate::node::cluster::cluster_id;
+use crate::node::groups::stored_map;
+use crate::node::groups::survey::Survey;
+use crate::node::order::entry::{self, EntryWriter};
+use crate::raft::{
+    Destination, EPOCH_MAX, Member, Rebirth, SurvivorState, Transport, epoch_of, group_of,
+};
+use crate::slot::SlotRange;
+
+/// A group that is being recovered, and what the others say.
+pub struct Place {
+    pub survey: Survey,
+    group: u16,
+    /// That of the survivor's log.
+    epoch: u32,
+    /// The directory has been that of a cluster of its own.
+    is_restored: bool,
+    /// The directory's cluster version.
+    version: u16,
+    learners: Vec<(Member, Option<Destination>)>,
+    shared_catalog: Option<Bytes>,
+}
+
+impl Place {
+    /// What the disk says.
+    ///
+    /// # Errors
+    /// `--as-group` names another group than the directory belongs to.
+    pub fn of(
+        meta: &Meta,
+        remains: &SurvivorState,
+        recovery: &Recovery,
+        version: u16,
+    ) -> Result<Place, String> {
+        let term = remains.end.map_or(0, |end| end.term);
+        let (own, map) = (group_of(term), stored_map(meta));
+        let is_restored = recovery.as_group.is_some() && own == 0 && map.ids().all(|id| id == 0);
+        let group = recovery.as_group.unwrap_or(own);
+        if group != own && !is_restored {
+            return Err(format!(
+                "this directory has the data of group {own}, not of group {group}"
+            ));
+        }
+        Ok(Place {
+            survey: Survey::new(map, cluster_id::stored(meta).filter(|_| !is_restored)),
+            group,
+            epoch: epoch_of(term),
+            is_restored,
+            version,
+            learners: remains.learners(),
+            shared_catalog: None,
+        })
+    }
+
+    /// Asks the other groups.
+    pub async fn ask(
+        &mut self,
+        transport: &Transport,
+        config: &Config,
+        own: &NodeAddress,
+        remains: &SurvivorState,
+    ) {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has(crate::rt::sim::Bug::RecoverWithoutSurvey) {
+            return;
+        }
+        let former = remains
+            .addresses
+            .iter()
+            .filter_map(|address| address.parse().ok());
+        let contacts = former.chain(config.join()).chain(config.cluster_peers());
+        self.survey
+            .run(transport, own, self.group, contacts.collect())
+            .await;
+        self.shared_catalog = self.survey.shared_catalog(transport).await;
+    }
+
+    fn others(&self) -> impl Iterator<Item = Handover> {
+        self.survey
+            .map
+            .decided()
+            .filter(|one| one.group != self.group)
+    }
+
+    /// The split that the log ends in, unless its group is known to exist.
+    fn open_split(&self) -> Option<Destination> {
+        let to = self.learners.iter().find_map(|(_, to)| *to)?;
+        self.survey.map.epoch(to.group).is_none().then_some(to)
+    }
+
+    fn is_partitioned(&self) -> bool {
+        self.group > 0 || self.others().next().is_some() || self.open_split().is_some()
+    }
+
+    /// The learners that do not answer, and so may have become a group.
+    fn silent_learners(&self) -> Vec<&str> {
+        let addresses = self.learners.iter().map(|(one, _)| &one.address[..]);
+        addresses
+            .filter(|address| !self.survey.has_answered(address))
+            .collect()
+    }
+
+    /// The id that the cluster keeps; `None` if it becomes a new one. It is kept too if there may be other groups, so that
+    /// this one cedes their slots when it hears of them.
+    pub fn cluster_id(&self) -> Option<u64> {
+        let may_have_split = self.is_third() && !self.silent_learners().is_empty();
+        self.survey
+            .cluster_id
+            .filter(|_| self.is_partitioned() || may_have_split)
+    }
+
+    /// The groups that have not answered.
+    fn down(&self) -> BTreeSet<u16> {
+        let ids = self.others().map(|one| one.group);
+        let mut down: BTreeSet<u16> = ids.filter(|id| self.survey.leader(*id).is_none()).collect();
+        let leaving = self.learners.iter().filter(|(_, to)| to.is_some());
+        let answered = leaving
+            .clone()
+            .filter(|(one, _)| self.survey.has_answered(&one.address));
+        if answered.count() <= leaving.count() / 2 {
+            down.extend(self.open_split().map(|to| to.group));
+        }
+        down
+    }
+
+    /// Whether the group can go on at cluster version 3: it has reached that, or all groups have answered and speak it.
+    fn is_third(&self) -> bool {
+        let is_spoken =
+            self.survey.spoken() >= Some(version::THIRD) && version::spoken() >= version::THIRD;
+        self.version >= version::THIRD
+            || is_spoken && self.is_partitioned() && self.down().is_empty()
+    }
+
+    /// Why the group must not be recovered here.
+    pub fn refusal(&self, recovery: &Recovery) -> Option<String> {
+        let (survey, group) = (&self.survey, self.group);
+        if let Some(leader) = survey.leader(group) {
+            return Some(format!(
+                "Group {group} is running, led by {}.",
+                leader.address.client()
+            ));
+        }
+        if self.next_epoch() > EPOCH_MAX {
+            return Some(
+                "The cluster has used up its epochs: restore a backup into a new one.".into(),
+            );
+        }
+        recovery.as_group?;
+        let mut members = survey
+            .map
+            .members()
+            .filter(|(id, one)| *id == group && !one.is_witness);
+        if self.others().next().is_none() {
+            Some("No node of a partitioned cluster answers: name one with --join.".into())
+        } else if survey.map.epoch(group).is_none() {
+            Some(format!("The cluster has no group {group}."))
+        } else if let Some((_, one)) = members.find(|(_, one)| survey.is_running(one)) {
+            let address = one.address.client();
+            Some(format!(
+                "{address} still runs with the data of group {group}: recover the group there, or stop it."
+            ))
+        } else if !self.is_third()
+            || survey
+                .spoken()
+                .is_some_and(|spoken| spoken < version::THIRD)
+        {
+            Some(
+                "--as-group needs cluster version 3: upgrade the nodes of the other groups first."
+                    .into(),
+            )
+        } else {
+            None
+        }
+    }
+
+    /// What the operator has yet to say.
+    pub fn missing_consent(&self, recovery: &Recovery) -> Option<String> {
+        let down = self.down();
+        let ids: Vec<String> = down.iter().map(u16::to_string).collect();
+        down.iter().any(|id| !recovery.down.contains(id)).then(|| {
+            format!(
+                "A group that does not answer may know of a split that this node has missed, and two groups would then \
+                 serve the same slots. Bring those groups back, or add --assume-down {}.",
+                ids.join(",")
+            )
+        })
+    }
+
+    fn next_epoch(&self) -> u32 {
+        let marked = self
+            .learners
+            .iter()
+            .filter_map(|(_, to)| to.as_ref()?.epoch);
+        let highest = marked.fold(self.epoch.max(self.survey.map.highest_epoch()), u32::max);
+        match self.is_third() && self.cluster_id().is_some() {
+            true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS,
+            false => self.epoch,
+        }
+    }
+
+    fn next_group(&self) -> Option<Handover> {
+        self.others().find(|one| one.group > self.group)
+    }
+
+    /// The slots that the group will have.
+    pub fn slots(&self) -> SlotRange {
+        SlotRange {
+            start: self.group,
+            end: self
+                .next_group()
+                .map_or(SlotRange::ALL.end, |next| next.group),
+        }
+    }
+
+    /// How the group begins. `written_ms` is the time of the log's last entry.
+    pub fn rebirth(&self, written_ms: Option<u64>) -> Rebirth {
+        let commands = self.commands();
+        let mut writer = EntryWriter::new(commands.len(), 1);
+        writer.push(entry::LEADER, &commands);
+        Rebirth {
+            group: self.group,
+            epoch: self.next_epoch(),
+            // The commands read neither the time nor the seed.
+            payload: (self.is_partitioned() && !commands.is_empty())
+                .then(|| writer.seal(written_ms.unwrap_or_else(clock::now_ms), 0)),
+        }
+    }
+
+    fn commands(&self) -> Vec<u8> {
+        let mut commands = Vec::new();
+        let mut push = |id: u16, arguments: &[&[u8]]| {
+            mutation::write_slices(&mut commands, id, mutation::MANY, 0, arguments);
+        };
+        let digits = |number: u64| number.to_string().into_bytes();
+        let (next, revision) = (self.next_group(), self.survey.map.highest_revision());
+        if !self.is_third() {
+            if let Some(next) = next {
+                push(RELEASE, &[&digits(next.group.into())]);
+            }
+            if self.group == 0 {
+                push(CATALOG, &[&Change::past_revision(revision).to_bytes()]);
+            }
+            return commands;
+        }
+        push(
+            CATALOG,
+            &[&Change::default().with_version(version::THIRD).to_bytes()],
+        );
+        if self.is_restored {
+            push(BECOME, &[&digits(self.group.into())]);
+        }
+        if let Some(next) = next {
+            push(
+                CEDE,
+                &[&digits(next.group.into()), &digits(next.epoch.into())],
+            );
+        }
+        // The log may end before the group took its slots. If nobody knows that it did, it asks as usual.
+        if self.survey.map.epoch(self.group).is_some() {
+            push(OWN, &[]);
+        }
+        if let Some(copy) = &self.shared_catalog {
+            push(ADOPT, &[copy]);
+        }
+        if self.group == 0 {
+            push(OUTRANK, &[&digits(revision)]);
+        }
+        commands
+    }
+}
+
+/// Lines for the operator, each after a newline.
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_partitioned() {
+            write!(
+                f,
+                "\nIt will be group {}, with slots {}.",
+                self.group,
+                self.slots()
+            )?;
+        }
+        for Handover { group, .. } in self.others() {
+            write!(
+                f,
+                "\nGroup {group} has slots {}, ",
+                self.survey.map.route(group)
+            )?;
+            match self.survey.leader(group) {
+                Some(leader) => write!(f, "and is led by {}.", leader.address.client())?,
+                None => f.write_str("and no leader of it answers.")?,
+            }
+        }
+        if let Some(Destination { group, .. }) = self.open_split() {
+            write!(
+                f,
+                "\nIts log ends in a split, which may yet give the slots from {group} on to group {group}."
+            )?;
+        } else if let silent @ [_, ..] = &self.silent_learners()[..] {
+            write!(
+                f,
+                "\nThese learners do not answer: {}. If a split has made them a group, bring them back first.",
+                silent.join(", ")
+            )?;
+        }
+        if self.others().next().is_some() {
+            let whose = if self.shared_catalog.is_some() && self.is_third() {
+                "the newest of any group"
+            } else {
+                "this node's"
+            };
+            let until = if self.group == 0 {
+                "in all groups"
+            } else {
+                "until group 0 has newer ones"
+            };
+            write!(
+                f,
+                "\nUsers, functions and settings will be {whose}, {until}."
+            )?;
+        }
+        Ok(())
+    }
+}
