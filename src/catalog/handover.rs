@@ -196,7 +196,8 @@ impl Catalog {
             None => change([
                 row(END, handover.group.into()),
                 row(RELEASED, claimed.end.into()),
-                row(UNOWNED, 1),
+                // Replicas that have begun to drop keys differ until they are done.
+                row(UNOWNED, self.number(UNOWNED).max(1)),
                 row(UNDECIDED, 0),
                 handover.given_row(),
             ]),

@@ -16,7 +16,7 @@
 //!   lags by [`PUBLISH_ORDER_MS`].
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ pub struct Relay {
     /// What this node's cores share.
     cores: OnceCell<(SubscriberFilter, Progress)>,
     /// By node id.
-    peers: RefCell<HashMap<u64, Rc<Peer>>>,
+    peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// The membership that these are of.
     membership: Cell<Option<u64>>,
     /// In a partitioned cluster: the group, id and address of every node.
@@ -120,11 +120,11 @@ impl Relay {
     }
 
     /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
-    fn others(&self) -> HashMap<u64, (NodeAddress, bool)> {
+    fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, own) = (self.group.state(), self.group.id());
         let groups = self.groups.borrow();
         let foreign = groups.iter().filter(|(group, ..)| *group != own);
-        let mut others: HashMap<_, _> = foreign
+        let mut others: BTreeMap<_, _> = foreign
             .map(|(_, id, address)| (*id, (address.clone(), true)))
             .collect();
         for one in &state.members {

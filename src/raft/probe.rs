@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use openraft::raft::VoteRequest;
 
 use super::types::{self, LogId, Types, Vote};
-use super::{codec, group_of};
+use super::{codec, epoch_of, group_of};
 use crate::log::{Position, Record};
 use crate::rt::sim::{self, Bug};
 
@@ -35,11 +35,17 @@ pub struct Members {
     pub leaving: Vec<(String, super::Destination)>,
 }
 
+/// A group's id and epoch, which name one log.
+pub type Lineage = (u16, u32);
+
+pub fn lineage_of(term: u64) -> Lineage {
+    (group_of(term), epoch_of(term))
+}
+
 type Observer = Box<dyn Fn(Promise)>;
 
 thread_local! {
-    /// By group.
-    static COMMITTED: RefCell<BTreeMap<u16, Position>> = const { RefCell::new(BTreeMap::new()) };
+    static COMMITTED: RefCell<BTreeMap<Lineage, Position>> = const { RefCell::new(BTreeMap::new()) };
     static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
@@ -72,10 +78,29 @@ pub fn decode_members(record: &Record) -> Option<Members> {
     })
 }
 
+/// The proposal that the first of `records` completes, given a log from there backward. Empty if it completes none.
+pub fn proposal_ending<'r>(mut records: impl Iterator<Item = &'r Record>) -> Vec<u8> {
+    let Some(last) = records.next() else {
+        return Vec::new();
+    };
+    let mut parts = match last.kind {
+        types::KIND_NORMAL => return last.payload.to_vec(),
+        types::KIND_LAST => vec![&last.payload[..]],
+        _ => return Vec::new(),
+    };
+    for record in records {
+        parts.insert(0, &record.payload);
+        if record.kind == types::KIND_FIRST {
+            break;
+        }
+    }
+    parts.concat()
+}
+
 /// Runs `round`, which asks the leader of `term` for a read index, and reports its result. Around a split that
 /// leader may belong to another group than the node's log or saved vote.
 pub async fn read_round(term: u64, round: impl Future<Output = Option<u64>>) -> Option<u64> {
-    let committed = COMMITTED.with_borrow(|all| all.get(&group_of(term)).copied());
+    let committed = COMMITTED.with_borrow(|all| all.get(&lineage_of(term)).copied());
     let index = round.await?;
     if let Some(committed) = committed {
         report(Promise::ReadIndex { committed, index });
@@ -86,7 +111,7 @@ pub async fn read_round(term: u64, round: impl Future<Output = Option<u64>>) -> 
 pub(crate) fn report(promise: Promise) {
     if let Promise::Committed(last) = promise {
         COMMITTED.with_borrow_mut(|all| {
-            let newest = all.entry(group_of(last.term)).or_insert(last);
+            let newest = all.entry(lineage_of(last.term)).or_insert(last);
             *newest = last.max(*newest);
         });
     }

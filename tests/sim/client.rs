@@ -58,9 +58,16 @@ impl Desk {
 
     /// Queues a request of words without blanks. The reply never comes where the process dies before.
     pub fn ask(&mut self, id: u64, request: &str) -> oneshot::Receiver<Reply> {
-        let (sender, receiver) = oneshot::channel();
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.requests.push_back(format!("{request}\r\n"));
+        }
+        self.listen(id)
+    }
+
+    /// Awaits one more reply.
+    pub fn listen(&mut self, id: u64) -> oneshot::Receiver<Reply> {
+        let (sender, receiver) = oneshot::channel();
+        if let Some(connection) = self.connections.get_mut(&id) {
             connection.awaited.push_back(sender);
         }
         receiver

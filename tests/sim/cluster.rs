@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use quorate::checkpoint::{CheckpointDb, Store};
-use quorate::config::{Config, Startup};
+use quorate::config::{Config, Recovery, Startup};
 use quorate::layout::Layout;
 use quorate::log::Position;
 use quorate::log::meta::MetaDisk;
@@ -97,6 +97,16 @@ pub struct Machine {
     pub starts: Cell<u64>,
     /// It joins a cluster that is there, instead of beginning one.
     pub joins: Cell<bool>,
+    /// The options by which it finds its cluster, if not its cohort's usual ones.
+    pub options: RefCell<Option<String>>,
+    /// Its data must not be served again, so its node may stop and refuse to start.
+    pub is_superseded: Cell<bool>,
+    /// Its node has done so.
+    pub is_fenced: Cell<bool>,
+    /// It runs a cluster of its own, as `quorate restore` does. Nothing is checked of that.
+    pub is_scratch: Cell<bool>,
+    /// The aborted splits that had named it when it was last wiped for that.
+    pub aborts_seen: Cell<usize>,
     pub is_witness: bool,
     pub is_away: Cell<bool>,
     /// How often its process was suspended.
@@ -137,6 +147,11 @@ impl Cluster {
                 desks: RefCell::default(),
                 starts: Cell::new(0),
                 joins: Cell::new(false),
+                options: RefCell::new(None),
+                is_superseded: Cell::new(false),
+                is_fenced: Cell::new(false),
+                is_scratch: Cell::new(false),
+                aborts_seen: Cell::new(0),
                 is_witness: setup.has_witness && number == setup.founders(),
                 is_away: Cell::new(false),
                 pauses: Cell::new(0),
@@ -199,6 +214,15 @@ impl Cluster {
         self.alarm.borrow_mut().get_or_insert(why);
     }
 
+    /// Whether `why` a node has stopped is that it was fenced, and there was reason to.
+    fn is_rightly_fenced(&self, machine: &Machine, why: &str) -> bool {
+        let is_aborted = self.entries.splits.aborts(machine.number) > machine.aborts_seen.get();
+        let is_right = why.contains("was aborted") && is_aborted
+            || why.contains("without this node") && machine.is_superseded.get();
+        machine.is_fenced.set(is_right);
+        is_right
+    }
+
     fn config(&self, machine: &Machine) -> Config {
         let all: Vec<String> = (1..=self.setup.founders()).map(address).collect();
         let mut line = format!(
@@ -225,7 +249,9 @@ impl Cluster {
                 " --zone small"
             };
         }
-        if machine.cohort > 0 {
+        if let Some(options) = &*machine.options.borrow() {
+            line += options;
+        } else if machine.cohort > 0 {
             let parent = self.cohort(self.setup.splits[machine.cohort - 1]);
             let members: Vec<String> = parent.iter().map(|one| address(one.number)).collect();
             line += &format!(" --join {} --join-as learner", members.join(","));
@@ -264,6 +290,7 @@ impl Cluster {
                     *machine.running.borrow_mut() = Some(Rc::new(running));
                 }
                 Ok(_) => {}
+                Err(error) if cluster.is_rightly_fenced(&machine, &error.to_string()) => {}
                 Err(error) => {
                     cluster.alarm(format!("node {} did not start: {error}", machine.number))
                 }
@@ -276,7 +303,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Why it did not.
-    pub async fn recover(&self, machine: &Rc<Machine>) -> Result<(), String> {
+    pub async fn recover(&self, machine: &Rc<Machine>, recovery: Recovery) -> Result<(), String> {
         assert!(machine.process.get().is_none());
         self.entries.is_recovering.set(true);
         // Whoever was connected before is so no more.
@@ -284,7 +311,15 @@ impl Cluster {
         let (told, outcome) = oneshot::channel();
         let (config, survivor) = (self.config(machine), machine.clone());
         let process = sim::start_process(machine.number, async move {
-            let recovered = simulated::recover(&config, survivor.disks()).await;
+            let recovered = simulated::recover(
+                &config,
+                survivor.disks(),
+                &Recovery {
+                    is_confirmed: true,
+                    ..recovery
+                },
+            )
+            .await;
             drop(told.send(recovered.map_err(|error| error.to_string())));
         });
         machine.process.set(Some(process));
@@ -347,6 +382,8 @@ impl Cluster {
         machine.checkpoint_db.take();
         machine.meta.wipe();
         machine.joins.set(true);
+        machine.is_superseded.set(false);
+        machine.is_fenced.set(false);
     }
 
     /// Looks for what may never be.
@@ -354,6 +391,14 @@ impl Cluster {
         let Some(running) = machine.running() else {
             return;
         };
+        if running
+            .fault()
+            .is_some_and(|why| self.is_rightly_fenced(machine, &why))
+        {
+            // The process exits.
+            drop(machine.running.take());
+            return self.kill(machine);
+        }
         machine.group.update(|seen| seen.max(running.group_id()));
         let failure = running.state().failure;
         let failure = failure.filter(|_| !machine.disk.has_failed());
@@ -399,9 +444,10 @@ impl Machine {
 
     /// Whether its log or its checkpoint has the entry, see [`Disk::has`].
     pub fn has(&self, at: Position, synced: bool) -> bool {
-        let checkpoint = || self.checkpoint_end().max(self.wiped_checkpoint.get());
         let covers = |end: Position| self.disk.entries.is_covered(at, end);
-        self.disk.has(at, synced) || checkpoint().is_some_and(covers)
+        self.disk.has(at, synced)
+            || self.checkpoint_end().is_some_and(covers)
+            || self.wiped_checkpoint.get().is_some_and(covers)
     }
 
     /// Index of its newest checkpoint, unless another node sent that.
@@ -447,7 +493,9 @@ impl Machine {
 
     /// A connection to any core of the node; `None` where none runs, or one that has nothing for clients.
     pub fn connect(self: &Rc<Self>) -> Option<Session> {
-        self.process.get().filter(|_| !self.is_witness)?;
+        self.process
+            .get()
+            .filter(|_| !self.is_witness && !self.is_fenced.get() && !self.is_scratch.get())?;
         let desks = self.desks.borrow();
         if desks.is_empty() {
             return None;
@@ -485,7 +533,9 @@ impl Drop for Session {
 impl Session {
     /// Whether the process that it was made to still runs.
     pub fn is_alive(&self) -> bool {
-        self.machine.is_up() && self.machine.starts.get() == self.start
+        self.machine.is_up()
+            && !self.machine.is_fenced.get()
+            && self.machine.starts.get() == self.start
     }
 
     /// Sends all of `requests` and waits for the last one's reply.
@@ -510,6 +560,14 @@ impl Session {
             running.wake(self.core);
         }
         replies
+    }
+
+    /// The next reply that answers no request, as a subscriber gets them. Any before this call is dropped.
+    pub fn listen(&self) -> oneshot::Receiver<Reply> {
+        let desk = self.desk.upgrade();
+        desk.map_or(oneshot::channel().1, |desk| {
+            desk.borrow_mut().listen(self.id)
+        })
     }
 
     /// Waits for one of the replies to [`Session::send`].

@@ -15,23 +15,27 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate::log::{Position, Record};
-use quorate::raft::group_of;
-use quorate::raft::probe::{self, Members, Promise};
+use quorate::node::simulated::{self, Decision, Handover};
+use quorate::raft::probe::{self, Lineage, Members, Promise, lineage_of};
 use quorate::rt::sim;
 use quorate::slot::slot_of;
 
 use crate::cluster::{Cluster, Machine, number_at};
 use crate::nemesis::all_are_voters;
-use crate::ownership::{Split, Splits};
+use crate::ownership::{Owners, Split, Splits};
+use crate::record::History;
 
 /// Every entry that any leader has created, and which of them are committed.
 #[derive(Default)]
 pub struct Entries {
     created: RefCell<BTreeMap<Position, Entry>>,
-    /// By group and index.
-    committed: RefCell<BTreeMap<u16, Vec<Position>>>,
+    /// By log and index.
+    committed: RefCell<BTreeMap<Lineage, Vec<Position>>>,
     memberships: RefCell<BTreeMap<Position, Members>>,
     pub splits: Splits,
+    owners: Owners,
+    /// Groups lose their quorums or all their disks, and with them acknowledged entries.
+    pub has_disasters: Cell<bool>,
     /// A forced recovery has shrunk the cluster, and it has not grown back yet.
     pub is_recovering: Cell<bool>,
 }
@@ -39,6 +43,7 @@ pub struct Entries {
 struct Entry {
     /// As its leader appended it.
     record: Record,
+    created_at: u64,
     previous: Option<Position>,
     /// The last entry up to this one that has to be synced.
     last_synced: Option<Position>,
@@ -56,6 +61,7 @@ impl Entries {
             let membership = before.and_then(|entry| entry.membership);
             created.entry(record.position).or_insert_with(|| Entry {
                 record: record.clone(),
+                created_at: History::now(),
                 previous,
                 last_synced: record.sync.then_some(record.position).or(inherited),
                 membership: self.note_members(previous, membership, record),
@@ -90,9 +96,23 @@ impl Entries {
             .expect("a log has no holes")
     }
 
+    /// The decisions on splits after `index` in the log that ends at `last`, with their indexes.
+    fn decisions(&self, last: Position, index: u64) -> Vec<(u64, Handover, Decision)> {
+        let created = self.created.borrow();
+        let log = std::iter::successors(Some(last), |at| created[at].previous);
+        let log: Vec<Position> = log.take_while(|at| at.index > index).collect();
+        let of = |at: Position| {
+            let log = std::iter::successors(Some(at), |at| created[at].previous);
+            let payload = probe::proposal_ending(log.map(|at| &created[&at].record));
+            let found = simulated::decisions(&payload).into_iter();
+            found.map(move |(handover, decision)| (at.index, handover, decision))
+        };
+        log.into_iter().rev().flat_map(of).collect()
+    }
+
     /// Whether a checkpoint that ends at `end` includes the committed entry `at`.
     pub fn is_covered(&self, at: Position, end: Position) -> bool {
-        let is_same_group = group_of(at.term) == group_of(end.term);
+        let is_same_group = lineage_of(at.term) == lineage_of(end.term);
         end.index >= at.index && (is_same_group || self.at_index(end, at.index) == at)
     }
 
@@ -106,7 +126,7 @@ impl Entries {
             have.count() > voters.len() / 2
         };
         self.memberships.borrow().iter().any(|(from, members)| {
-            let is_later = *from > at && group_of(from.term) == group_of(at.term);
+            let is_later = *from > at && lineage_of(from.term) == lineage_of(at.term);
             (Some(*from) == own || is_later) && members.voters.iter().all(is_majority)
         })
     }
@@ -117,7 +137,7 @@ impl Entries {
         let memberships = self.memberships.borrow();
         let mut sets = memberships
             .range(own..)
-            .filter(|(from, _)| group_of(from.term) == group_of(at.term))
+            .filter(|(from, _)| lineage_of(from.term) == lineage_of(at.term))
             .flat_map(|(_, members)| &members.voters);
         sets.all(|voters| voters.iter().any(|one| number_at(one) == machine.number))
     }
@@ -131,7 +151,7 @@ impl Entries {
     /// Extends the committed log to `last`. `Ok(false)` if it has that entry already.
     fn commit(&self, last: Position) -> Result<bool, String> {
         let (created, mut committed) = (self.created.borrow(), self.committed.borrow_mut());
-        let committed = committed.entry(group_of(last.term)).or_default();
+        let committed = committed.entry(lineage_of(last.term)).or_default();
         let is_new = |at: &Position| committed.get(at.index as usize) != Some(at);
         let chain = std::iter::successors(Some(last), |at| created[at].previous);
         let new: Vec<Position> = chain.take_while(is_new).collect();
@@ -148,19 +168,28 @@ impl Entries {
         Ok(true)
     }
 
-    /// The committed entry that contains the end of `marker`, which may span two of them, in the log of the group that
-    /// has `slot`.
-    fn find(&self, slot: u16, marker: &str) -> Option<Position> {
+    /// The committed entry that contains the end of `marker`, which may span two of them and was sent at `sent`. A group
+    /// that hands a command back has logged it too, so this is the last one of any log.
+    pub fn find(&self, marker: &str, sent: u64) -> Option<Position> {
         let (created, committed) = (self.created.borrow(), self.committed.borrow());
-        let (_, committed) = committed.range(..=slot).next_back()?;
         let payload = |at: Position| &created[&at].record.payload[..];
-        let found = committed.windows(2).rfind(|pair| {
+        let has_marker = |pair: &&[Position]| {
             let before = payload(pair[0]);
             let tail = &before[before.len().saturating_sub(marker.len() - 1)..];
             let bytes = [tail, payload(pair[1])].concat();
             memchr::memmem::find(&bytes, marker.as_bytes()).is_some()
-        });
-        found.map(|pair| pair[1])
+        };
+        let last_of = |log: &Vec<Position>| {
+            let mut recent = log
+                .windows(2)
+                .rev()
+                .take_while(|pair| created[&pair[1]].created_at >= sent);
+            recent.find(has_marker).map(|pair| pair[1])
+        };
+        committed
+            .values()
+            .filter_map(last_of)
+            .max_by_key(|at| created[at].created_at)
     }
 }
 
@@ -173,11 +202,24 @@ pub fn watch(cluster: &Rc<Cluster>) {
         };
         let machine = cluster.machine(sim::current().machine);
         let (entries, node) = (&cluster.entries, machine.number);
+        if machine.is_scratch.get() {
+            return;
+        }
         if let Promise::Committed(last) = promise {
             let at_index = |index| entries.at_index(last, index);
-            entries.splits.commit(node, last, at_index);
+            entries
+                .splits
+                .commit(node, last, at_index, |index| entries.decisions(last, index));
         }
-        if let Promise::Serves { group, slot, index } = promise {
+        if entries.has_disasters.get() {
+            if let Promise::Committed(last) = promise
+                && let Err(why) = entries.commit(last)
+            {
+                cluster.alarm(format!(
+                    "ownership: node {node} has a second history: {why}"
+                ));
+            }
+        } else if let Promise::Serves { group, slot, index } = promise {
             if let Err(why) = entries.splits.check(node, group, slot, index) {
                 cluster.alarm(format!("ownership: node {node} {why}"));
             }
@@ -243,16 +285,22 @@ fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), Str
     }
 }
 
-/// A client has just been answered for the write of `marker` to `key` at `level`.
-pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str) {
-    let slot = slot_of(key.as_bytes());
-    let checked = cluster.entries.find(slot, marker);
+/// A client has just been answered for the write of `marker` to `key` at `level`, which it sent at `sent`.
+pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent: u64) {
+    let (slot, entries) = (slot_of(key.as_bytes()), &cluster.entries);
+    let checked = entries.find(marker, sent);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
     let checked = checked.and_then(|at| {
+        entries
+            .owners
+            .acknowledge(lineage_of(at.term), slot, sent)?;
+        if entries.has_disasters.get() {
+            return Ok(());
+        }
         check_quorum(cluster, at, matches!(level, "high" | "all"))?;
         let needs_all = level == "all" && !cluster.has_changed_voters.get();
         // If the slot has moved since, the voters of its new group will do as well.
-        let splits = cluster.entries.splits.committed();
+        let splits = cluster.entries.splits.completed();
         let has_taken_over = |split: &Split| {
             let slots = cluster.entries.splits.slots(split.group, u64::MAX);
             let has = |number: &u64| cluster.machine(*number).has(at, true);

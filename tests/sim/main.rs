@@ -15,13 +15,14 @@
 //! - so no write was lost that was acknowledged at a level that promised to keep it.
 //!
 //! During the run, `durability` checks every acknowledgement against the disks, and `ownership` every
-//! command against the committed splits.
+//! command against the decided splits. `disasters` has runs of its own, in which groups are recovered.
 //!
 //! `cargo test --features sim --test sim` runs the seeds of every change. At length:
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`, from
 //! `QUORATE_SIM_SEED` on. One seed with everything the nodes say:
 //! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`;
-//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`, and `QUORATE_SIM_SPLITS=1` for one of `splits`.
+//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`, `QUORATE_SIM_SPLITS=1` for one of `splits`, and
+//! `QUORATE_SIM_DISASTERS=1` for one of `disasters`.
 //!
 //! Not simulated: the log's files and fjall (a model of what they promise stands in: `disk`), the
 //! kernel's TCP (`rt::sim::net`), client sockets, the turns of `node::Core` (followed in
@@ -29,9 +30,11 @@
 
 mod bad_disk;
 mod bugs;
+mod bystanders;
 mod check;
 mod client;
 mod cluster;
+mod disasters;
 mod disk;
 mod durability;
 mod ending;

@@ -1,20 +1,24 @@
 //! Single ownership, checked for every command that any shard runs.
 //!
-//! The simulator keeps its own record of the splits, from the logs and from the commits of the nodes that stay. A
-//! shard may run a command on a slot only if that record gives the slot to its group at its position in the log.
+//! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the nodes
+//! that stay. A shard may run a command on a slot only if that record gives the slot to its group at its position in the
+//! log. [`Owners`] needs no such record, so it also holds across forced recoveries.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use futures::channel::mpsc::UnboundedSender;
 
 use quorate::log::Position;
-use quorate::raft::group_of;
-use quorate::raft::probe::Members;
+use quorate::node::simulated::{Decision, Handover};
+use quorate::raft::probe::{Lineage, Members, lineage_of};
+use quorate::raft::{Destination, group_of};
 use quorate::rt::sim;
 use quorate::slot::SlotRange;
 
 use crate::cluster::number_at;
+use crate::record::History;
 
 #[derive(Debug, Clone)]
 pub struct Split {
@@ -23,11 +27,26 @@ pub struct Split {
     pub group: u16,
     /// Machines.
     pub leaving: Vec<u64>,
+    /// `None` if the split entry is final.
+    epoch: Option<u32>,
+    /// The first decision in the parent's committed log, with its index.
+    decision: Option<(Decision, u64)>,
+    /// How far that log has been searched for it.
+    searched: u64,
 }
 
 impl Split {
     fn parent(&self) -> u16 {
         group_of(self.at.term)
+    }
+
+    fn is_final(&self) -> bool {
+        self.epoch.is_none() || matches!(self.decision, Some((Decision::Given, _)))
+    }
+
+    /// Whether the parent has its slots back when it runs the entry after `index`.
+    fn is_aborted_by(&self, index: u64) -> bool {
+        matches!(self.decision, Some((Decision::Aborted, at)) if at <= index.saturating_add(1))
     }
 }
 
@@ -37,6 +56,7 @@ pub enum Stage {
     Proposed,
     Committed,
     Forked,
+    Decided,
     /// The old group is about to remove a node that has left.
     Released,
 }
@@ -59,21 +79,31 @@ pub struct Splits {
 impl Splits {
     /// Notes the first append of a membership entry, which follows `previous` and replaces `before`.
     pub fn appended(&self, previous: Position, before: &Members, at: Position, after: &Members) {
-        let Some((_, group)) = before.leaving.first().or(after.leaving.first()) else {
+        let Some(&(_, Destination { group, epoch })) =
+            before.leaving.first().or(after.leaving.first())
+        else {
             return;
         };
         if before.leaving.is_empty() {
             let leaving = after.leaving.iter().map(|one| number_at(&one.0)).collect();
-            let group = *group;
-            let split = Split { at, group, leaving };
+            let split = Split {
+                at,
+                group,
+                leaving,
+                epoch,
+                decision: None,
+                searched: at.index,
+            };
             self.proposed.borrow_mut().push(split.clone());
             self.pending.borrow_mut().push(split.clone());
             return self.announce(Stage::Proposed, &split);
         }
         let proposed = self.proposed.borrow();
-        let split = proposed.iter().rfind(|one| one.group == *group);
+        let split = proposed
+            .iter()
+            .rfind(|one| (one.group, one.epoch) == (group, epoch));
         let split = split.expect("every mark comes from a split entry");
-        if group_of(at.term) != group_of(previous.term) {
+        if group_of(at.term) == group && group_of(previous.term) != group {
             self.forked.borrow_mut().extend(&split.leaving);
             self.announce(Stage::Forked, split);
         } else if after.leaving.len() < before.leaving.len() {
@@ -81,8 +111,15 @@ impl Splits {
         }
     }
 
-    /// Notes that `machine` has committed the log that ends at `last`, whose entries `at_index` finds.
-    pub fn commit(&self, machine: u64, last: Position, at_index: impl Fn(u64) -> Position) {
+    /// Notes that `machine` has committed the log that ends at `last`, whose entries `at_index` finds, and
+    /// whose decisions after an index `decisions` lists.
+    pub fn commit(
+        &self,
+        machine: u64,
+        last: Position,
+        at_index: impl Fn(u64) -> Position,
+        decisions: impl Fn(u64) -> Vec<(u64, Handover, Decision)>,
+    ) {
         let is_decided = |one: &mut Split| {
             let is_past = group_of(last.term) == one.parent() && last.index >= one.at.index;
             is_past && !one.leaving.contains(&machine)
@@ -91,6 +128,28 @@ impl Splits {
             if at_index(split.at.index) == split.at {
                 self.announce(Stage::Committed, &split);
                 self.committed.borrow_mut().push(split);
+            }
+        }
+        for split in self.committed.borrow_mut().iter_mut() {
+            let is_open =
+                split.decision.is_none() && lineage_of(last.term) == lineage_of(split.at.term);
+            let Some(epoch) = split
+                .epoch
+                .filter(|_| is_open && last.index > split.searched)
+            else {
+                continue;
+            };
+            let own = Handover {
+                group: split.group,
+                epoch,
+            };
+            let mut found = decisions(split.searched).into_iter();
+            split.decision = found
+                .find(|(_, of, _)| *of == own)
+                .map(|(index, _, decision)| (decision, index));
+            split.searched = last.index;
+            if split.decision.is_some() {
+                self.announce(Stage::Decided, split);
             }
         }
     }
@@ -102,26 +161,52 @@ impl Splits {
         }
     }
 
-    pub fn committed(&self) -> Vec<Split> {
-        self.committed.borrow().clone()
+    /// The splits that have given their slots away.
+    pub fn completed(&self) -> Vec<Split> {
+        let committed = self.committed.borrow();
+        committed
+            .iter()
+            .filter(|one| one.is_final())
+            .cloned()
+            .collect()
     }
 
-    /// The group that a committed split has given `machine` to.
+    /// The group that such a split has given `machine` to.
     pub fn destination(&self, machine: u64) -> Option<u16> {
         let committed = self.committed.borrow();
-        let split = committed.iter().rfind(|one| one.leaving.contains(&machine));
+        let split = committed
+            .iter()
+            .rfind(|one| one.is_final() && one.leaving.contains(&machine));
         split.map(|split| split.group)
+    }
+
+    /// How many splits that named `machine` were aborted.
+    pub fn aborts(&self, machine: u64) -> usize {
+        let committed = self.committed.borrow();
+        let is_aborted =
+            |one: &&Split| one.is_aborted_by(u64::MAX) && one.leaving.contains(&machine);
+        committed.iter().filter(is_aborted).count()
     }
 
     pub fn has_forked(&self, machine: u64) -> bool {
         self.forked.borrow().contains(&machine)
     }
 
+    /// `machine` has been wiped after an abort.
+    pub fn forget_fork(&self, machine: u64) {
+        self.forked.borrow_mut().retain(|one| *one != machine);
+    }
+
     /// The slots of `group` once its log is applied up to `index`. `None` if there is no such group by then.
     pub fn slots(&self, group: u16, index: u64) -> Option<Range<u16>> {
         let committed = self.committed.borrow();
-        let applied = committed.iter().filter(|one| one.at.index <= index);
-        let first_end = match applied.clone().find(|one| one.group == group) {
+        let applied = committed
+            .iter()
+            .filter(|one| one.at.index <= index && !one.is_aborted_by(index));
+        let first_end = match applied
+            .clone()
+            .find(|one| one.group == group && one.is_final())
+        {
             Some(birth) => self.slots(birth.parent(), birth.at.index - 1)?.end,
             None if group == 0 => SlotRange::ALL.end,
             None => return None,
@@ -134,10 +219,13 @@ impl Splits {
     pub fn check(&self, machine: u64, group: u16, slot: u16, index: u64) -> Result<(), String> {
         let committed = self.committed.borrow();
         let has_left = |one: &&Split| {
-            one.parent() == group && one.at.index < index && one.leaving.contains(&machine)
+            one.is_final()
+                && one.parent() == group
+                && one.at.index < index
+                && one.leaving.contains(&machine)
         };
         let why = match (self.slots(group, index), committed.iter().find(has_left)) {
-            (None, _) => "which no committed split has made".to_string(),
+            (None, _) => "which no split has given slots to".to_string(),
             (Some(slots), _) if !slots.contains(&slot) => format!("which owns {slots:?}"),
             (_, Some(split)) => format!("which it left by {split:?}"),
             _ => return Ok(()),
@@ -145,5 +233,25 @@ impl Splits {
         Err(format!(
             "serves slot {slot} at index {index} for group {group}, {why}"
         ))
+    }
+}
+
+/// When each log first acknowledged a write, in virtual time.
+#[derive(Default)]
+pub struct Owners(RefCell<BTreeMap<Lineage, u64>>);
+
+impl Owners {
+    /// The log `owner` has acknowledged a write to `slot` that was sent at `sent`. Nothing may have taken over the slot
+    /// before that: neither a group that is nearer to it, nor a later epoch of the same group.
+    pub fn acknowledge(&self, owner: Lineage, slot: u16, sent: u64) -> Result<(), String> {
+        let mut first = self.0.borrow_mut();
+        first.entry(owner).or_insert_with(History::now);
+        let mut others = first.iter();
+        match others.find(|(other, since)| **other > owner && other.0 <= slot && **since < sent) {
+            Some((other, _)) => Err(format!(
+                "slot {slot} has two owners: {owner:?} serves it after {other:?}"
+            )),
+            None => Ok(()),
+        }
     }
 }

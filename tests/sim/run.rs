@@ -10,8 +10,10 @@ use quorate::raft::shown_term;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
+use crate::bystanders::Bystanders;
 use crate::check;
 use crate::cluster::{Cluster, Setup};
+use crate::disasters::Disaster;
 use crate::durability;
 use crate::ending;
 use crate::nemesis::{self, Fault};
@@ -34,6 +36,8 @@ pub struct Plan {
     /// Virtual time under load and faults.
     pub length: Duration,
     pub bug: Option<Bug>,
+    /// Runs instead of the clients and faults above.
+    pub disaster: Option<Disaster>,
 }
 
 /// What came of a run.
@@ -48,6 +52,7 @@ pub struct Outcome {
     /// Stories that were told to their point.
     pub stories: u64,
     pub splits: usize,
+    pub aborts: usize,
 }
 
 impl Plan {
@@ -93,6 +98,7 @@ impl Plan {
             nemeses: 1,
             length: Duration::from_secs(5),
             bug: None,
+            disaster: None,
         }
     }
 
@@ -123,6 +129,7 @@ impl Plan {
             nemeses: 1,
             length: Duration::from_secs(8),
             bug: None,
+            disaster: None,
         }
     }
 
@@ -154,7 +161,10 @@ impl Plan {
             sim::put_in(plan.bug);
             let history = History::new();
             *kept.borrow_mut() = Some(history.clone());
-            plan.act(history).await
+            match plan.disaster {
+                Some(disaster) => disaster.run(plan.setup, History::new()).await,
+                None => plan.act(history).await,
+            }
         });
         let history = slot.take();
         // What the histories say comes first: it says more.
@@ -205,6 +215,7 @@ and: {other}"
                 clients.set(clients.get() - 1);
             });
         }
+        let bystanders = Bystanders::new(worker(1, 0));
         if self.setup.is_partitioned() {
             let worker = worker.clone();
             let splitter = Splitter {
@@ -213,6 +224,7 @@ and: {other}"
                 stop: stop.clone(),
                 clients: clients.clone(),
                 worker: Box::new(move |home| worker(home, 0)),
+                bystanders: bystanders.clone(),
             };
             Rc::new(splitter).begin();
         }
@@ -235,6 +247,9 @@ and: {other}"
         let (asked, generations) = (history.counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
         ending::serve(&cluster, last, generations, settled.map(drop)).await?;
+        if self.setup.is_partitioned() {
+            bystanders.check().await?;
+        }
         // What was written just now is everywhere, too.
         let digest = ending::settle(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running());
@@ -248,7 +263,13 @@ and: {other}"
                 .max()
                 .unwrap_or(0),
             stories: stories.iter().sum(),
-            splits: cluster.entries.splits.committed().len(),
+            splits: cluster.entries.splits.completed().len(),
+            aborts: cluster
+                .machines
+                .iter()
+                .map(|one| one.aborts_seen.get())
+                .sum::<usize>()
+                / 3,
         })
     }
 }

@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::nemesis::{ALL, Fault, OUTAGES, STORIES};
 use crate::record::Counts;
 use crate::run::{Outcome, Plan};
-use crate::{splits, swarm};
+use crate::{disasters, splits, swarm};
 
 /// Seeds that every change runs.
 const SEEDS: u64 = 200;
@@ -35,8 +35,8 @@ const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 fn say(plan: &Plan) -> String {
     let (seed, setup) = (plan.seed, &plan.setup);
     format!(
-        "seed {seed}: {setup:?}, {:?}, {:?}",
-        plan.faults, plan.ambushes
+        "seed {seed}: {setup:?}, {:?}, {:?}, {:?}",
+        plan.faults, plan.ambushes, plan.disaster
     )
 }
 
@@ -264,6 +264,7 @@ fn one_seed() {
     let seed = number("QUORATE_SIM_SEED", 0);
     let plan = match number("QUORATE_SIM_SWARM", 0) {
         0 if number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
+        0 if number("QUORATE_SIM_DISASTERS", 0) > 0 => disasters::plan(seed),
         0 => plan(seed),
         _ => swarm::plan(seed),
     };

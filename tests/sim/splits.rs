@@ -81,9 +81,9 @@ fn a_split_alone_leaves_no_request_uncertain() {
 }
 
 /// Some seed has to expose `bug` with `symptom`, without the checks of the disks, and to hold without the bug.
-fn expect_found(bug: Bug, ambushes: &[Ambush], symptom: &str) {
+fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
     let found = (0..BUG_SEEDS).find_map(|seed| {
-        let mut plan = one_split(seed, ambushes);
+        let mut plan = plan(seed);
         (plan.bug, plan.setup.checks_disks) = (Some(bug), false);
         let why = plan.run().err().filter(|why| why.contains(symptom))?;
         Some((seed, why))
@@ -91,17 +91,48 @@ fn expect_found(bug: Bug, ambushes: &[Ambush], symptom: &str) {
     let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {BUG_SEEDS} seeds"));
     let first = why.lines().next().unwrap_or_default();
     eprintln!("{bug:?}: found by seed {seed}: {first}");
-    let outcome = one_split(seed, ambushes).run();
+    let outcome = plan(seed).run();
     assert!(outcome.is_ok(), "without the bug: {outcome:?}");
 }
 
 #[test]
 fn finds_a_group_that_serves_before_its_split_is_committed() {
-    let symptom = "which no committed split has made";
-    expect_found(Bug::ForkBeforeCommit, &[Ambush::Minority], symptom);
+    // Only a bootstrap's split is final at once: any other new group waits for the old one's decision.
+    let plan = |seed| {
+        let mut plan = one_split(seed, &[Ambush::Minority]);
+        (plan.setup.groups, plan.setup.splits) = (2, &[]);
+        plan
+    };
+    expect_found(
+        Bug::ForkBeforeCommit,
+        plan,
+        "which no split has given slots to",
+    );
+}
+
+#[test]
+fn finds_a_group_that_serves_after_its_split_was_aborted() {
+    let plan = |seed| one_split(seed, &[Ambush::Abort]);
+    expect_found(
+        Bug::OwnWithoutDecision,
+        plan,
+        "which no split has given slots to",
+    );
+}
+
+#[test]
+fn an_aborted_split_is_repeated() {
+    for ambush in [Ambush::Abort, Ambush::Abandon] {
+        let mut outcomes = (0..BUG_SEEDS).map(|seed| one_split(seed, &[ambush]).run().unwrap());
+        assert!(outcomes.any(|outcome| outcome.aborts > 0), "{ambush:?}");
+    }
 }
 
 #[test]
 fn finds_a_write_of_a_leaving_node_applied_twice() {
-    expect_found(Bug::LeaverForwards, &[], "was applied twice");
+    expect_found(
+        Bug::LeaverForwards,
+        |seed| one_split(seed, &[]),
+        "was applied twice",
+    );
 }

@@ -9,6 +9,7 @@ use futures::channel::{mpsc, oneshot};
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
+use crate::bystanders::Bystanders;
 use crate::cluster::{Cluster, Machine, address};
 use crate::nemesis::{self, come_back, cut, heal, on_node, pause};
 use crate::outages::later;
@@ -30,6 +31,12 @@ pub enum Ambush {
     Wipe,
     /// The leader's split entry reaches only the nodes that leave.
     Minority,
+    /// An operator aborts the split.
+    Abort,
+    /// The nodes that leave are down for longer than the old group waits for them.
+    Abandon,
+    /// An operator removes a node that is to leave.
+    Remove,
 }
 
 pub const AMBUSHES: &[Ambush] = &[
@@ -43,6 +50,10 @@ pub const AMBUSHES: &[Ambush] = &[
     Ambush::Transfer,
     Ambush::Wipe,
     Ambush::Minority,
+    Ambush::Abort,
+    Ambush::Abort,
+    Ambush::Abandon,
+    Ambush::Remove,
 ];
 
 /// What the tasks of this module share.
@@ -54,10 +65,11 @@ pub struct Splitter {
     pub clients: Rc<Cell<u64>>,
     /// Makes a client of a machine.
     pub worker: Box<dyn Fn(u64) -> Worker>,
+    pub bystanders: Rc<Bystanders>,
 }
 
 impl Splitter {
-    /// Starts an operator for each split, the ambushes, and a pipelining client on each machine.
+    /// Starts an operator for each split, the ambushes, the bystanders, and a pipelining client on each machine.
     pub fn begin(self: Rc<Self>) {
         for cohort in 1..=self.cluster.setup.splits.len() {
             self.spawn(self.clone().operate(cohort));
@@ -65,6 +77,7 @@ impl Splitter {
         for machine in self.cluster.with_data() {
             self.pipe(machine.number, u64::MAX, 800);
         }
+        self.spawn(self.bystanders.clone().act());
         let (listener, mut moments) = mpsc::unbounded();
         self.cluster.entries.splits.listener.replace(Some(listener));
         rt::spawn(async move {
@@ -87,8 +100,8 @@ impl Splitter {
         self.spawn(Rc::new((self.worker)(machine)).pipe(count, think_ms));
     }
 
-    /// Starts the machines of `cohort` once their group exists, and asks for their split until it is committed.
-    async fn operate(self: Rc<Self>, cohort: usize) {
+    /// Starts the machines of `cohort` once their group exists, and asks for their split until they have their slots.
+    pub async fn operate(self: Rc<Self>, cohort: usize) {
         let cluster = &self.cluster;
         let splits = &cluster.entries.splits;
         let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.splits[cohort - 1]);
@@ -105,6 +118,9 @@ impl Splitter {
         pause(300, 1800).await;
         let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
         while splits.destination(leaving[0].number).is_none() {
+            if splits.aborts(leaving[0].number) > leaving[0].aborts_seen.get() {
+                start_over(cluster, &leaving).await;
+            }
             let mut change = format!("SPLIT {}", addresses.join(" "));
             let slots = splits.slots(staying[0].group.get(), u64::MAX);
             if let Some(slots) = slots.filter(|_| sim::below(2) == 0) {
@@ -123,7 +139,8 @@ impl Splitter {
             });
             match outcome.await {
                 Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
-                    cluster.alarm("ownership: RAFT SPLIT answered OK before its commit".into());
+                    cluster
+                        .alarm("ownership: RAFT SPLIT answered OK before it gave the slots".into());
                 }
                 Ok(Err(why)) if why.contains("differs") || why.contains("diverged") => {
                     cluster.alarm(why);
@@ -158,10 +175,16 @@ impl Splitter {
             sim::below(6),
             split.leaving[sim::below(3) as usize % split.leaving.len()],
         );
+        let cohort = cluster.machine(one).cohort;
+        let parent = cohort
+            .checked_sub(1)
+            .map_or(0, |at| cluster.setup.splits[at]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
         let is_victim = |machine: &&Rc<Machine>| match (ambush, kind) {
             (Ambush::Minority, _) => machine.number != at && !leaves(machine),
-            (Ambush::Wipe, _) | (_, 0) => machine.number == one,
+            (Ambush::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
+            (Ambush::Abandon, _) => leaves(machine),
+            (Ambush::Wipe | Ambush::Remove, _) | (_, 0) => machine.number == one,
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
             (_, 3) => machine.number == at,
@@ -175,6 +198,21 @@ impl Splitter {
             strike(cluster, ambush, victim, at);
         }
     }
+}
+
+/// Leaves the nodes of an aborted split to themselves for a while, and then has them join again with empty disks.
+async fn start_over(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
+    pause(0, 3000).await;
+    let splits = &cluster.entries.splits;
+    for machine in cohort {
+        cluster.wipe(machine);
+        machine.joins.set(false);
+        machine.group.set(0);
+        machine.aborts_seen.set(splits.aborts(machine.number));
+        splits.forget_fork(machine.number);
+        come_back(cluster, machine, 300);
+    }
+    pause(300, 1000).await;
 }
 
 /// `at` is the machine on which the split has moved on.
@@ -206,6 +244,34 @@ fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) 
             victim.pauses.update(|count| count + 1);
             sim::suspend(process);
             later(move || sim::resume(process));
+        }
+        Ambush::Abort => on_node(victim, |running| async move {
+            drop(running.change("SPLIT ABORT").await);
+        }),
+        Ambush::Abandon => {
+            cluster.kill(victim);
+            let (cluster, victim) = (cluster.clone(), victim.clone());
+            return rt::spawn(async move {
+                pause(9000, 12_000).await;
+                come_back(&cluster, &victim, 100);
+            });
+        }
+        // Only while the leader has it marked: otherwise the removal is an ordinary one, and succeeds.
+        Ambush::Remove => {
+            let (cluster, id) = (cluster.clone(), victim.node_id());
+            on_node(&cluster.machine(at).clone(), move |running| async move {
+                let state = running.state();
+                let is_marked = state
+                    .members
+                    .iter()
+                    .any(|one| one.member.id == id && one.leaves_for.is_some());
+                if is_marked
+                    && state.leader == Some(state.node_id)
+                    && running.try_change(&format!("REMOVEPEER {id}")).await
+                {
+                    cluster.alarm(format!("node {number} was removed while it was leaving"));
+                }
+            });
         }
         Ambush::Checkpoint => on_node(victim, |running| async move {
             drop(running.checkpoint().await);

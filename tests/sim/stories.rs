@@ -157,7 +157,7 @@ pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     let old = others.next()?;
     let lost: Vec<&Rc<Machine>> = others.collect();
     lost.iter().for_each(|one| cluster.wipe(one));
-    let recovered = cluster.recover(survivor).await;
+    let recovered = cluster.recover(survivor, Default::default()).await;
     if !survivor.is_up() {
         cluster.start(survivor);
     }

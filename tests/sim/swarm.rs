@@ -50,6 +50,7 @@ pub fn plan(seed: u64) -> Plan {
         nemeses: dice.random_range(1..=2),
         length: Duration::from_secs(8),
         bug: None,
+        disaster: None,
     })
 }
 

@@ -181,7 +181,7 @@ impl Worker {
     }
 
     /// Writes a value that can be found in the log, and checks the disks when the reply comes.
-    async fn marker(&self, session: &Session) -> Result<(), Refusal> {
+    pub async fn marker(&self, session: &Session) -> Result<(), Refusal> {
         let setup = &self.cluster.setup;
         let marker = format!("<marker:{}>", self.history.unique());
         let key = match setup.is_partitioned() {
@@ -193,10 +193,11 @@ impl Worker {
             level = ["high", "high", "all"][sim::below(3) as usize];
             request = format!("WITH DURABILITY {level} {request}");
         }
+        let sent = History::now();
         let reply = self.ask(session, &[request]).await;
         self.history.count(kind_of(&reply));
         if reply.is_ok() && setup.checks_disks {
-            durability::check_reply(&self.cluster, &key, &marker, level);
+            durability::check_reply(&self.cluster, &key, &marker, level, sent);
         }
         reply.map(drop)
     }

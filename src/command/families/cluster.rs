@@ -120,7 +120,7 @@ const RAFT: &[Spec] = &[
             533,
             "raft|split",
             -3,
-            "Makes learners a new group, which takes over a part of this group's slots.",
+            "Makes learners a new group, which takes over a part of this group's slots; or aborts that.",
         )
     },
     Spec {

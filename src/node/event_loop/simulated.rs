@@ -9,9 +9,12 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, unbounded};
 use futures::future::select;
 
+pub use crate::catalog::{Decision, Handover};
 use crate::checkpoint::{CheckpointDb, Store};
 use crate::client::Clients;
-use crate::config::Config;
+use crate::command::handover::{ABORT, GIVE};
+use crate::command::mutation;
+use crate::config::{Config, Recovery};
 use crate::error::Fatal;
 use crate::layout::Layout;
 use crate::log::Log;
@@ -21,8 +24,10 @@ use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
+use crate::node::order::entry;
 use crate::node::raft_core::{Kept, SEED, recover_on, start_raft_on};
 use crate::raft::{ChangeError, Group, State};
+use crate::resp::parse_int;
 use crate::rt::mesh::mesh;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::Shard;
@@ -223,6 +228,14 @@ impl Running {
         changed.map_err(|error| error.0.to_string())
     }
 
+    /// As [`Running::change`], in one attempt. Returns whether it was made.
+    pub async fn try_change(&self, change: &str) -> bool {
+        match self.cluster.clone() {
+            Some(cluster) => cluster.try_change(change).await.is_ok(),
+            None => false,
+        }
+    }
+
     /// Why a core of the node cannot go on.
     pub fn fault(&self) -> Option<String> {
         self.fault.borrow().clone()
@@ -239,15 +252,38 @@ fn kept(log: Rc<dyn Log>, may_have_lost: bool, meta: Rc<MetaDisk>, store: Arc<St
     }
 }
 
+/// The decisions on splits that an entry proposes, in order.
+pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
+    let (mut found, mut spans) = (Vec::new(), Vec::new());
+    for (_, range) in entry::parts(payload).unwrap_or_default() {
+        let mut rest = &payload[range];
+        while let Some(head) = mutation::head(rest) {
+            if let (GIVE | ABORT, Some(args)) = (head.id, mutation::args(rest, head, &mut spans)) {
+                let [group, epoch] = [1, 2].map(|at| parse_int(args.get(at)).expect("a number"));
+                let handover = Handover {
+                    group: group as u16,
+                    epoch: epoch as u32,
+                };
+                found.push((
+                    handover,
+                    if head.id == GIVE {
+                        Decision::Given
+                    } else {
+                        Decision::Aborted
+                    },
+                ));
+            }
+            rest = &rest[head.length..];
+        }
+    }
+    found
+}
+
 /// Has a node that does not run begin a new cluster from what it has. Answers with what it says of that.
 ///
 /// # Errors
 /// Why not.
-pub async fn recover(
-    config: &Config,
-    disks: Disks,
-    recovery: &crate::config::Recovery,
-) -> Result<String, Fatal> {
+pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
     let kept = kept(disks.log, disks.may_have_lost, disks.meta, store);
     recover_on(config, kept, recovery, crate::catalog::version::NEWEST).await
