@@ -9,8 +9,8 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use crate::database::fatal;
 use crate::error::Fatal;
 use crate::legacy::checkpoint::{Manifest, RowReader};
-use crate::legacy::failpoint;
 use crate::limits::CHECKPOINT_READ_BYTES;
+use crate::rt::failpoint;
 use crate::value::Digest;
 use crate::value::chunk::{ChunkReader, Record, begin_chunk};
 

@@ -35,11 +35,3 @@ pub mod zset;
 
 /// Id of the internal command that stood for a connection command (`PING`, `SELECT`) in a transaction.
 pub const FIXED_REPLY: u16 = 331;
-
-/// Kills a debug build at the migration step that `QUORATE_KILL_AT` names.
-pub fn failpoint(step: &str) {
-    if cfg!(debug_assertions) && std::env::var("QUORATE_KILL_AT").is_ok_and(|at| at == step) {
-        // SAFETY: no memory is involved.
-        unsafe { libc::raise(libc::SIGKILL) };
-    }
-}

@@ -32,6 +32,7 @@ pub mod dice;
 mod discard;
 mod driver;
 pub mod executor;
+mod failpoint;
 pub mod file;
 #[cfg(test)]
 pub mod free_port;
@@ -62,6 +63,7 @@ pub use cross::{Crossing, cross_thread};
 pub use detached::cancel_spawned;
 pub use discard::{discard, is_discarding, stand_back};
 pub use executor::{counted, sleep, spawn, spawn_uncancellable, yield_now};
+pub use failpoint::failpoint;
 pub use moment::Moment;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};

@@ -76,6 +76,7 @@ impl Groups {
         };
         match decision {
             Some(Decision::Given) if is_ready => {
+                rt::failpoint("slots-given");
                 let mut own = Vec::new();
                 mutation::write_slices(&mut own, OWN, mutation::MANY, 0, &[]);
                 let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(own, term)).await;

@@ -14,10 +14,11 @@ use futures::future::LocalBoxFuture;
 
 use crate::catalog::{directory, version};
 use crate::error::Fatal;
+use crate::legacy;
 use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
-use crate::legacy::{self, failpoint};
 use crate::log::meta::Meta;
 use crate::log::{Done, Log, Position, Record, forward_to_log};
+use crate::rt::failpoint;
 
 /// Migrates the vote, and wraps `log` if it holds legacy records.
 ///

@@ -210,6 +210,7 @@ impl Group {
         if self.vote_state.splitting.is_forking.replace(true) {
             return;
         }
+        crate::rt::failpoint("fork");
         let group = self.clone();
         drop(Glommio::spawn(async move {
             group.append_fork(split, fork).await;
