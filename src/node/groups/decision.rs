@@ -25,6 +25,8 @@ use super::{DECIDE, Groups, done};
 
 const GIVEN: u8 = 1;
 const ABORTED: u8 = 2;
+/// Not given in the old group's log, which has been recovered or restored since and may have lost the decision.
+const FORGOTTEN: u8 = 3;
 
 impl Groups {
     /// Runs a step of a split in this group's log. Returns whether the slots are given.
@@ -116,8 +118,19 @@ impl Groups {
         match rpc::done(&answer)? {
             [GIVEN] => Some(Decision::Given),
             [ABORTED] => Some(Decision::Aborted),
+            [FORGOTTEN] if self.has_never_owned().await => Some(Decision::Aborted),
             _ => None,
         }
+    }
+
+    /// Whether this node leads a group that has never taken its slots. While it replays its log, a group that has served
+    /// for long looks as if it waited for them.
+    async fn has_never_owned(&self) -> bool {
+        // The entry that takes them follows the fork entry closely, and the shards have applied that.
+        let owns = || self.awaited().is_none();
+        self.leads()
+            && self.group().apply_committed().await.is_ok()
+            && !self.wait_until(SPLIT_WAIT_MS, owns).await
     }
 
     /// In the old group: answers that question.
@@ -141,9 +154,14 @@ impl Groups {
                 .filter(|_| self.group().id() == parent);
             return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
         }
+        // A split's epoch is above the old group's, until a forced recovery raises that.
+        let refusal = match handover.epoch > self.group().epoch() {
+            true => ABORTED,
+            false => FORGOTTEN,
+        };
         if !is_ready {
             let is_aborted = self.catalog().decision(handover) == Some(Decision::Aborted);
-            return done(if is_aborted { &[ABORTED] } else { &[] });
+            return done(is_aborted.then_some(refusal).as_slice());
         }
         let members = self.group().state().members.into_iter();
         let leaves = |one: &MemberState| one.leaves_for == Some(handover.group);
@@ -152,7 +170,7 @@ impl Groups {
             .map(|one| one.member.address)
             .collect();
         match self.step(GIVE, handover, &addresses).await {
-            Ok(is_given) => done(&[if is_given { GIVEN } else { ABORTED }]),
+            Ok(is_given) => done(&[if is_given { GIVEN } else { refusal }]),
             Err(why) => rpc::text(&why.to_string()),
         }
     }

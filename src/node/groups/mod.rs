@@ -30,7 +30,7 @@
 //! | 84 mirror | revision u64 | nothing, once it is applied |
 //! | 85 objections | | why a split needs `FORCE`, or nothing |
 //! | 86 clean slots | | start u16 and end u16 of its slots, or nothing while it has keys outside them |
-//! | 87 decide | old group u16, new group u16, its epoch u32, 1 if it has committed | 1: given; 2: aborted; or nothing |
+//! | 87 decide | old group u16, new group u16, its epoch u32, 1 if it has committed | 1: given; 2: aborted; 3: not given in a recovered log; or nothing |
 //! | 88 shared catalog | | this node's copy, as a change |
 
 mod caller;
