@@ -19,6 +19,7 @@ use crate::config::{Config, Recovery};
 use crate::limits::RECOVERY_EPOCHS;
 use crate::log::meta::Meta;
 use crate::node::cluster::cluster_id;
+use crate::node::cluster::view::MemberView;
 use crate::node::groups::stored_map;
 use crate::node::groups::survey::Survey;
 use crate::node::order::entry::{self, EntryWriter};
@@ -151,6 +152,17 @@ impl Place {
             || is_spoken && self.is_partitioned() && self.down().is_empty()
     }
 
+    /// The group's members with data, as the cluster last heard of them.
+    fn data_nodes(&self) -> impl Iterator<Item = &MemberView> {
+        let members = self.survey.map.members();
+        members.filter_map(|(id, one)| (id == self.group && !one.is_witness).then_some(one))
+    }
+
+    /// Whether the group has gone on in a later epoch than the survivor's.
+    fn is_superseded(&self) -> bool {
+        !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
+    }
+
     /// Why the group must not be recovered here.
     pub fn refusal(&self, recovery: &Recovery) -> Option<String> {
         let (survey, group) = (&self.survey, self.group);
@@ -165,20 +177,18 @@ impl Place {
                 "The cluster has used up its epochs: restore a backup into a new one.".into(),
             );
         }
+        let running = self.data_nodes().find(|one| survey.is_running(one));
+        if let Some(one) = running.filter(|_| recovery.as_group.is_some() || self.is_superseded()) {
+            return Some(format!(
+                "{} still runs with the current data of group {group}: recover the group there, or stop it.",
+                one.address.client()
+            ));
+        }
         recovery.as_group?;
-        let mut members = survey
-            .map
-            .members()
-            .filter(|(id, one)| *id == group && !one.is_witness);
         if self.others().next().is_none() {
             Some("No node of a partitioned cluster answers: name one with --join.".into())
         } else if survey.map.epoch(group).is_none() {
             Some(format!("The cluster has no group {group}."))
-        } else if let Some((_, one)) = members.find(|(_, one)| survey.is_running(one)) {
-            let address = one.address.client();
-            Some(format!(
-                "{address} still runs with the data of group {group}: recover the group there, or stop it."
-            ))
         } else if !self.is_third()
             || survey
                 .spoken()
@@ -298,6 +308,14 @@ impl fmt::Display for Place {
                 "\nIt will be group {}, with slots {}.",
                 self.group,
                 self.slots()
+            )?;
+        }
+        if self.is_superseded() {
+            let nodes: Vec<String> = self.data_nodes().map(|one| one.address.client()).collect();
+            write!(
+                f,
+                "\nThe group has gone on without this node, on {}. All that was written there will be lost.",
+                nodes.join(", ")
             )?;
         }
         for Handover { group, .. } in self.others() {
