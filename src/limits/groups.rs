@@ -76,6 +76,10 @@ pub const FOUNDED_LATELY_MS: u64 = 30_000;
 /// A forced recovery raises the epoch to a multiple of this, past those of any splits that its log has lost.
 pub const RECOVERY_EPOCHS: u32 = 100;
 
+/// It adds an offset that depends on the node: one of this many for the group's former members, and of as many for others.
+pub const RECOVERY_OFFSETS: u32 = 32;
+const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCHS);
+
 /// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the others.
 pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
 pub const SURVEY_MS_MAX: u64 = GROUP_SILENT_MS + GOSSIP_MS;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::NodeAddress;
 use crate::catalog::{Change, Handover, version};
@@ -16,7 +17,7 @@ use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN};
 use crate::command::partition::RELEASE;
 use crate::command::{CATALOG, mutation};
 use crate::config::{Config, Recovery};
-use crate::limits::RECOVERY_EPOCHS;
+use crate::limits::{RECOVERY_EPOCHS, RECOVERY_OFFSETS};
 use crate::log::meta::Meta;
 use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
@@ -40,6 +41,8 @@ pub struct Place {
     version: u16,
     learners: Vec<(Member, Option<Destination>)>,
     shared_catalog: Option<Bytes>,
+    /// See [`Place::offset_of`].
+    epoch_offset: u32,
 }
 
 impl Place {
@@ -70,6 +73,7 @@ impl Place {
             version,
             learners: remains.learners(),
             shared_catalog: None,
+            epoch_offset: 0,
         })
     }
 
@@ -94,6 +98,17 @@ impl Place {
             .run(transport, own, self.group, contacts.collect())
             .await;
         self.shared_catalog = self.survey.shared_catalog(transport).await;
+        self.epoch_offset = self.offset_of(own);
+    }
+
+    /// What the node at `address` adds to the new epoch. Two nodes that are recovered before either starts cannot know of
+    /// each other, and in one epoch neither would fence the other. The offsets of former members always differ.
+    fn offset_of(&self, address: &NodeAddress) -> u32 {
+        let members: BTreeSet<&NodeAddress> = self.data_nodes().map(|one| &one.address).collect();
+        let hash = xxh3_64(address.to_string().as_bytes());
+        let hashed = RECOVERY_OFFSETS + (hash % u64::from(RECOVERY_OFFSETS)) as u32;
+        let rank = members.iter().position(|one| *one == address);
+        rank.map_or(hashed, |rank| rank as u32)
     }
 
     fn others(&self) -> impl Iterator<Item = Handover> {
@@ -223,7 +238,7 @@ impl Place {
             .filter_map(|(_, to)| to.as_ref()?.epoch);
         let highest = marked.fold(self.epoch.max(self.survey.map.highest_epoch()), u32::max);
         match self.is_third() && self.cluster_id().is_some() {
-            true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS,
+            true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS + self.epoch_offset,
             false => self.epoch,
         }
     }
