@@ -18,6 +18,9 @@ use super::version;
 /// Name of the file.
 pub const FILE: &str = "version";
 
+/// Name of the file in which `restore --slots` notes its slots, as `FIRST-LAST`.
+pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
+
 /// What lies in a directory that a node has used.
 const DATA: [&str; 3] = ["log", "meta", "checkpoint"];
 

@@ -7,8 +7,10 @@ use clap::Command;
 
 use crate::backup_store::{Location, Metadata, missing_slots, parse_slots, slots_without};
 use crate::catalog::Catalog;
+use crate::catalog::directory::RESTORED_SLOTS_FILE;
 use crate::clock;
 use crate::limits::DATABASES;
+use crate::log::directory::replace_file;
 use crate::resp_client::{Endpoint, Reply};
 use crate::slot::SlotRange;
 
@@ -74,7 +76,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         Ok((source, Filter::of(arguments)?))
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
-        (None, Some(directory)) => into_directory(arguments, &open, directory, &apply_metadata),
+        (None, Some(directory)) => {
+            let noted = wanted.filter(|_| !arguments.has(ALLOW_PARTIAL));
+            into_directory(arguments, &open, directory, &|target, aux, omissions| {
+                noted.map_or(Ok(()), |slots| note_slots(directory, slots))?;
+                apply_metadata(target, aux, omissions)
+            })
+        }
         (Some(to), None) => {
             let target = arguments.endpoint(to)?;
             let (mut source, filter) = open()?;
@@ -88,6 +96,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         _ => Err("exactly one of --dir and --to is required; see --help".into()),
     }
+}
+
+/// Lets `--cluster-recover --as-group` check that the directory has the slots of its group.
+fn note_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
+    let text = slots.to_string();
+    replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
+        .map_err(|error| format!("{directory}: {error}"))
 }
 
 fn wanted_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {

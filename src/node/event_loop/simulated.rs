@@ -286,7 +286,8 @@ pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
     let kept = kept(disks.log, disks.may_have_lost, disks.meta, store);
-    recover_on(config, kept, recovery, crate::catalog::version::NEWEST).await
+    let (version, slots) = (crate::catalog::version::NEWEST, crate::slot::SlotRange::ALL);
+    recover_on(config, kept, recovery, version, slots).await
 }
 
 fn load(store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {

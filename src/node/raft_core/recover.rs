@@ -11,11 +11,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{join, join_all};
 
+use crate::backup_store::parse_slots;
 use crate::catalog;
 use crate::checkpoint::Store;
 use crate::clock;
@@ -53,6 +55,7 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     let _lock = DirectoryLock::acquire(directory)?;
     catalog::directory::enter(directory)?;
     let version = catalog::directory::stored_version(directory).unwrap_or(catalog::version::FIRST);
+    let restored = restored_slots(directory)?;
     let store = Arc::new(Store::open(&directory.join("checkpoint"))?);
     let doorbell =
         Doorbell::new().map_err(|error| Fatal::Setup(format!("cannot start: {error}")))?;
@@ -69,10 +72,22 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
                 store,
                 backend: "",
             };
-            recover_on(config, kept, recovery, version).await
+            recover_on(config, kept, recovery, version, restored).await
         };
         ring.drive(recover).await
     })
+}
+
+/// The slots that `restore` has filled the directory with; all, if it has not said.
+fn restored_slots(directory: &Path) -> Result<SlotRange, Fatal> {
+    let path = directory.join(catalog::directory::RESTORED_SLOTS_FILE);
+    match std::fs::read(&path) {
+        Ok(text) => parse_slots(text.trim_ascii()).map_err(|why| Fatal::Corrupt {
+            what: format!("{}: {why}", path.display()),
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SlotRange::ALL),
+        Err(error) => Err(Fatal::io("reading", path, error)),
+    }
 }
 
 fn nothing_here(config: &Config) -> Fatal {
@@ -82,7 +97,7 @@ fn nothing_here(config: &Config) -> Fatal {
     ))
 }
 
-/// As [`recover`], on what the disk keeps at this cluster version.
+/// As [`recover`], on what the disk keeps at this cluster version, with the keys of the slots `restored`.
 ///
 /// # Errors
 /// As there.
@@ -91,6 +106,7 @@ pub async fn recover_on(
     kept: Kept,
     recovery: &Recovery,
     version: u16,
+    restored: SlotRange,
 ) -> Result<String, Fatal> {
     let (log, meta, store) = (kept.log, kept.meta, kept.store);
     let withholds_vote =
@@ -131,7 +147,9 @@ pub async fn recover_on(
     transport.stop().await;
     let shown = format!("{found}{place}");
     let missing = place.missing_consent(recovery);
-    let refusal = found.refusal(recovery).or(place.refusal(recovery));
+    let refusal = found
+        .refusal(recovery)
+        .or(place.refusal(recovery, restored));
     if let Some(why) = refusal.or(missing.clone().filter(|_| recovery.is_confirmed)) {
         return Err(Fatal::Setup(format!(
             "{shown}\n\n{why} Nothing was changed."

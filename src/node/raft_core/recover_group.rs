@@ -178,9 +178,9 @@ impl Place {
         !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
     }
 
-    /// Why the group must not be recovered here.
-    pub fn refusal(&self, recovery: &Recovery) -> Option<String> {
-        let (survey, group) = (&self.survey, self.group);
+    /// Why the group must not be recovered here, from a directory with the keys of the slots `restored`.
+    pub fn refusal(&self, recovery: &Recovery, restored: SlotRange) -> Option<String> {
+        let (survey, group, slots) = (&self.survey, self.group, self.slots());
         if let Some(leader) = survey.leader(group) {
             return Some(format!(
                 "Group {group} is running, led by {}.",
@@ -204,6 +204,11 @@ impl Place {
             Some("No node of a partitioned cluster answers: name one with --join.".into())
         } else if survey.map.epoch(group).is_none() {
             Some(format!("The cluster has no group {group}."))
+        } else if restored.start > slots.start || restored.end < slots.end {
+            Some(format!(
+                "This directory was restored with slots {restored}, but group {group} has slots {slots}: restore \
+                 again with --slots {slots}."
+            ))
         } else if !self.is_third()
             || survey
                 .spoken()
