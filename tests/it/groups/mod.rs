@@ -5,14 +5,22 @@
 //! - `unowned`: how the keys of the other group are dropped after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
+//! - `aborts`: splits whose new group does not start.
+//! - `disasters`: forced recoveries, and groups that lose all their data.
 
+mod aborts;
 mod bootstrap;
 mod commands;
+mod disasters;
 mod objections;
 mod splits;
 mod unowned;
 
-use crate::kit::{Cluster, Connection, Value, shown};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::kit::{Cluster, Connection, Ended, PATIENCE, Value, eventually, program, shown};
 
 /// Hash tags of the lower and the upper half of the slots: 3300 and 15495.
 const LOW: &str = "{b}";
@@ -47,7 +55,7 @@ fn split_line(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str) -
 }
 
 /// Waits until every running node knows `count` groups with leaders, and holds only its own group's keys.
-fn await_groups(cluster: &Cluster, count: usize) {
+pub fn await_groups(cluster: &Cluster, count: usize) {
     cluster.await_some("all groups are settled", |cluster| {
         let is_settled = |node| {
             let state = cluster.ask(node, "CLUSTER INFO").map(|one| shown(&one));
@@ -90,4 +98,99 @@ fn nodes_of(cluster: &Cluster, slot: u16) -> Vec<usize> {
 
 fn size(cluster: &Cluster, node: usize) -> i64 {
     cluster.ask(node, "DBSIZE").as_ref().map_or(-1, Value::int)
+}
+
+/// Gives the slots of node 0's group from `slot` on to `nodes`, which join it first.
+pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16) {
+    let groups = cluster.info(0, "cluster", "cluster_groups");
+    add_learners(cluster, nodes.clone());
+    let line = split_line(cluster, nodes, &format!("SLOT {slot} FORCE"));
+    await_reply(cluster, 0, &line, "OK");
+    await_groups(cluster, groups.parse::<usize>().unwrap() + 1);
+}
+
+/// Repeats a command until its reply starts as `expected`.
+#[track_caller]
+pub fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
+    let begun = Instant::now();
+    loop {
+        let reply = cluster.ask(node, line).map(|reply| shown(&reply));
+        if reply.as_ref().is_some_and(|one| one.starts_with(expected)) {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "node {node}: {line}: {reply:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn await_log(cluster: &Cluster, node: usize, text: &str) {
+    eventually(text, || cluster.said(node).contains(text));
+}
+
+/// Runs a tool beside the nodes.
+pub fn tool(cluster: &Cluster, program: &Path, args: &[&str]) -> Ended {
+    let mut command = Command::new(program);
+    cluster.beside(0, command.args(args));
+    let ended = command.output().unwrap();
+    Ended {
+        status: ended.status,
+        output: String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap(),
+    }
+}
+
+/// Checks the exit status of a program, and that its output has each of `parts`.
+#[track_caller]
+pub fn expect_exit(ended: &Ended, status: i32, parts: &[&str]) {
+    let has_all = parts.iter().all(|part| ended.output.contains(part));
+    let code = ended.status.code();
+    assert!(
+        code == Some(status) && has_all,
+        "{code:?}, expected {status} and {parts:?}:\n{}",
+        ended.output
+    );
+}
+
+fn status(cluster: &Cluster, node: usize) -> Ended {
+    tool(cluster, program(), &["status", &cluster.address(node)])
+}
+
+fn await_healthy(cluster: &Cluster, node: usize) {
+    let begun = Instant::now();
+    while let ended = status(cluster, node)
+        && !ended.status.success()
+    {
+        assert!(begun.elapsed() < PATIENCE, "{}", ended.output);
+    }
+}
+
+pub fn back_up(cluster: &Cluster, program: &Path, folder: &Path) {
+    let (from, folder) = (cluster.address(0), folder.to_str().unwrap());
+    expect_exit(
+        &tool(cluster, program, &["backup", "--from", &from, folder]),
+        0,
+        &[],
+    );
+}
+
+/// Fills the missing directory of `node` from the backups in `folder`.
+pub fn restore(cluster: &Cluster, node: usize, folder: &Path, options: &[&str]) {
+    let [folder, directory] = [folder, cluster.directory(node)].map(|one| one.to_str().unwrap());
+    let args = [&["restore", folder, "--dir", directory], options].concat();
+    expect_exit(&tool(cluster, program(), &args), 0, &[]);
+}
+
+/// Runs `--cluster-recover` with `flags` on a node that is stopped.
+pub fn recover(cluster: &mut Cluster, node: usize, flags: &str) -> Ended {
+    let args = ["--cluster-recover"]
+        .into_iter()
+        .chain(flags.split_whitespace());
+    cluster.run_to_end(node, &args.collect::<Vec<_>>())
+}
+
+/// Destroys running nodes with their disks.
+pub fn lose(cluster: &mut Cluster, nodes: &[usize]) {
+    for &node in nodes {
+        cluster.kill(node);
+        cluster.wipe(node);
+    }
 }

@@ -16,6 +16,8 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
 
+pub use changes::Events;
+
 use crate::kit::{Entrance, PATIENCE, Server, free_port};
 
 /// A server that speaks HTTP besides, and where.

@@ -5,6 +5,7 @@ mod cluster;
 mod data;
 mod fixture;
 mod migration;
+mod partitioned;
 mod paths;
 mod rolling;
 mod surface;

@@ -1,0 +1,223 @@
+//! Splits whose new group does not start, and nodes that have left in a split.
+
+use super::{
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect,
+    expect_exit, lose, restore, split_line, split_off, status,
+};
+use crate::http::{Client, Events};
+use crate::kit::{Cluster, Connection, command, eventually, free_port, ok, program, shown};
+
+const NO_SPLIT: &str = "-ERR no split is waiting";
+const ABORTED: &str = "-ERR the split was aborted before the new group started";
+
+/// Starts a learner of node 0's group that crashes at `failpoint`.
+fn add_doomed_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
+    let args = ["--join", &cluster.address(0), "--join-as", "learner"];
+    cluster.start_with(node, &args, Some(("QUORATE_KILL_AT", failpoint)));
+    await_reply(cluster, node, "DBSIZE", ":");
+}
+
+/// Sends `RAFT SPLIT` through node `via`, and waits for the crash of the last learner. Returns the connection that awaits
+/// the reply.
+fn begin_split(
+    cluster: &mut Cluster,
+    via: usize,
+    nodes: std::ops::Range<usize>,
+    slot: u16,
+) -> Connection {
+    let line = split_line(cluster, nodes.clone(), &format!("SLOT {slot} FORCE"));
+    let mut asking = cluster.connect(via);
+    asking
+        .send(&command(&line.split(' ').collect::<Vec<_>>()))
+        .unwrap();
+    cluster.expect_end(nodes.end - 1, "");
+    asking
+}
+
+/// The events without a key in a feed, with their indexes, up to a change of the key `last`.
+fn keyless_events(client: &Client) -> Vec<(u64, String)> {
+    let (mut events, mut found) = (Events::of(client, "/v1/changes?from=1"), Vec::new());
+    loop {
+        let (_, index, data) = events.next();
+        for change in data["changes"].as_array().unwrap() {
+            match change["key"].as_str() {
+                None => found.push((index, change["event"].as_str().unwrap().into())),
+                Some("last") => return found,
+                Some(_) => {}
+            }
+        }
+    }
+}
+
+#[test]
+fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
+    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[3, 2, 1, 1]);
+    let http = Client::beside(&cluster.entrance(0), free_port());
+    let (peers, port) = (cluster.peers(2), http.port.to_string());
+    let with_feed = [
+        "--cluster-peers",
+        &peers,
+        "--change-feed-size",
+        "1mb",
+        "--http-port",
+        &port,
+    ];
+    cluster.start(0, &with_feed);
+    cluster.start(1, &with_feed[..2]);
+    cluster.wait_for_all(2);
+    let follower = 1 - cluster.leader();
+    let mut client = cluster.connect(follower);
+    expect(
+        &mut client,
+        &[("MSET a 1 b 1", "OK"), ("RAFT SPLIT ABORT", NO_SPLIT)],
+    );
+
+    // Node 2 forks, and has no quorum without node 3.
+    add_learners(&mut cluster, 2..3);
+    add_doomed_learner(&mut cluster, 3, "fork");
+    let mut asking = begin_split(&mut cluster, follower, 2..4, 8192);
+    eventually("a fork", || {
+        cluster.info(2, "cluster", "cluster_group") == "8192"
+            && cluster.info(follower, "cluster", "cluster_split_undecided") == "1"
+    });
+    let removal = shown(&client.ask(&format!("RAFT REMOVEPEER {}", cluster.address(3))));
+    assert!(
+        removal.contains("is leaving for group 8192") && removal.contains("RAFT SPLIT ABORT"),
+        "{removal}"
+    );
+    expect_exit(
+        &status(&cluster, follower),
+        4,
+        &["a split waits for the new group"],
+    );
+    expect(
+        &mut client,
+        &[
+            ("INCR b", ":2"),
+            ("MSET a 0 b 0", "-CROSSSLOT"),
+            ("RAFT SPLIT ABORT", "OK"),
+            ("RAFT SPLIT ABORT", NO_SPLIT),
+        ],
+    );
+    assert!(shown(&asking.reply().unwrap()).starts_with(ABORTED));
+    await_reply(&cluster, follower, "MGET a b", "[1 2]");
+    expect(&mut client, &[("MSET a 3 last 3", "OK")]);
+    let stops = "the split that named this node for group 8192 was aborted";
+    cluster.expect_end(2, stops);
+    cluster.start(2, &[]);
+    cluster.expect_end(2, stops);
+
+    let events = keyless_events(&http);
+    let names: Vec<&str> = events.iter().map(|(_, name)| &name[..]).collect();
+    assert_eq!(names, ["split:8192", "split-aborted:8192"]);
+    // From the log, and then from a checkpoint.
+    for _ in 0..2 {
+        (0..2).for_each(|node| cluster.kill(node));
+        cluster.start(0, &with_feed);
+        cluster.start(1, &[]);
+        for node in 0..2 {
+            await_reply(&cluster, node, "MGET a b", "[3 2]");
+            assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+        }
+        assert_eq!(keyless_events(&http), events);
+    }
+    await_groups(&cluster, 1);
+    await_healthy(&cluster, 1);
+    let folder = tempfile::tempdir().unwrap();
+    back_up(&cluster, program(), folder.path());
+    (2..4).for_each(|node| cluster.wipe(node));
+    restore(&cluster, 3, folder.path(), &[]);
+    cluster.start(3, &[]);
+    await_reply(&cluster, 3, "MGET a b", "[3 2]");
+    lose(&mut cluster, &[3]);
+
+    split_off(&mut cluster, 2..4, 8192);
+    for node in 0..4 {
+        expect(
+            &mut cluster.connect(node),
+            &[("GET a", "3"), ("GET b", "2")],
+        );
+    }
+}
+
+#[test]
+fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[2, 1, 1]);
+    cluster.begin(1);
+    split_off(&mut cluster, 1..2, 8192);
+    expect(&mut cluster.connect(1), &[("SET c 1", "OK")]);
+    add_doomed_learner(&mut cluster, 2, "fork");
+    let mut asking = begin_split(&mut cluster, 0, 2..3, 4096);
+    expect(
+        &mut cluster.connect(1),
+        &[("INCR a", ":1"), ("INCR b", ":1")],
+    );
+    assert!(shown(&asking.reply().unwrap()).starts_with(ABORTED));
+    await_log(
+        &cluster,
+        0,
+        "split aborted because the new group has not started",
+    );
+    expect(&mut cluster.connect(1), &[("INCR c", ":2")]);
+    expect(
+        &mut cluster.connect(0),
+        &[("INCR c", ":3"), ("MSET b 0 c 0", "-CROSSSLOT")],
+    );
+    await_groups(&cluster, 2);
+    await_healthy(&cluster, 1);
+    assert_eq!(cluster.ask(0, "SAVE"), Some(ok()));
+}
+
+#[test]
+fn a_split_that_is_decided_cannot_be_aborted() {
+    let mut cluster = Cluster::together(2, 1, &[]);
+    cluster.begin(1);
+    expect(&mut cluster.connect(0), &[("SET a 1", "OK")]);
+    add_doomed_learner(&mut cluster, 1, "slots-given");
+    let _asking = begin_split(&mut cluster, 0, 1..2, 8192);
+    // Which one depends on whether the learner has been removed yet.
+    let refusal = shown(&cluster.ask(0, "RAFT SPLIT ABORT").unwrap());
+    assert!(
+        refusal.starts_with(NO_SPLIT) || refusal.contains("has its slots"),
+        "{refusal}"
+    );
+    cluster.kill(0);
+    (0..2).for_each(|node| cluster.start(node, &[]));
+    await_groups(&cluster, 2);
+    expect(&mut cluster.connect(0), &[("INCR a", ":2")]);
+    expect(&mut cluster.connect(1), &[("KEYS ?", "[a]")]);
+}
+
+#[test]
+fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
+    let mut cluster = Cluster::together(3, 1, &[]);
+    cluster.begin(1);
+    split_off(&mut cluster, 1..3, 8192);
+    let (parent, address) = (cluster.address(0), cluster.address(2));
+    let old_line = ["--join", &parent, "--join-as", "learner"];
+    await_reply(&cluster, 1, &format!("RAFT REMOVEPEER {address}"), "OK");
+    eventually("the old group has heard of it", || {
+        !shown(&cluster.ask(0, "CLUSTER NODES").unwrap()).contains(&address)
+    });
+    cluster.kill(2);
+    cluster.start(2, &old_line);
+    await_log(&cluster, 2, "add it again with RAFT ADDPEER");
+    assert_eq!(cluster.field(0, "raft_learners"), "");
+    let refusal = format!("-ERR {address} has the data of group 8192");
+    expect(
+        &mut cluster.connect(0),
+        &[(&format!("RAFT ADDPEER {address}"), &refusal)],
+    );
+
+    lose(&mut cluster, &[2]);
+    cluster.start(2, &old_line);
+    await_log(&cluster, 2, "has left for group 8192 in a split");
+    assert_eq!(cluster.field(0, "raft_learners"), "");
+    expect(
+        &mut cluster.connect(0),
+        &[(&format!("RAFT ADDPEER {address}"), "OK")],
+    );
+    await_reply(&cluster, 2, "KEYS *", "[");
+    await_groups(&cluster, 2);
+    assert_eq!(cluster.info(2, "cluster", "cluster_group_slots"), "0-8191");
+}

@@ -1,0 +1,396 @@
+//! Forced recoveries, and groups that lose all their data. The keys `b`, `c` and `a` are in slots 3300, 7365 and 15495.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use super::{
+    await_groups, await_healthy, await_log, await_reply, back_up, expect, expect_exit, lose,
+    recover, restore, split_off, status,
+};
+use crate::kit::{Cluster, PATIENCE, bulk, eventually, integer, ok, program, shown};
+
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+const SUPERSEDED: &str = "without this node, which has the data of epoch";
+
+/// Kills a node once a restart would find all that was written so far, and the groups that it knows.
+fn leave_behind(cluster: &mut Cluster, node: usize) {
+    assert_eq!(cluster.ask(node, "SET b 1"), Some(ok()));
+    assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+    cluster.stop(node);
+    await_reply(cluster, 0, "GET b", "1");
+}
+
+/// Waits until `node` has given up on another group, and so claims its addresses.
+fn await_failure(cluster: &Cluster, node: usize) {
+    eventually("a failed group", || {
+        shown(&cluster.ask(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
+    });
+}
+
+fn join(cluster: &mut Cluster, node: usize, member: usize) {
+    cluster.start(node, &["--join", &cluster.address(member)]);
+    eventually("a new voter", || {
+        let id = cluster.field(node, "raft_node_id");
+        let voters = cluster.field(member, "raft_voters");
+        voters.split(',').any(|voter| voter == id && !id.is_empty())
+    });
+}
+
+/// Replaces the user `old` by `new`, and adds a function and a setting.
+fn change_catalog(cluster: &Cluster, node: usize) {
+    let mut client = cluster.connect(node);
+    assert_eq!(
+        client.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap(),
+        bulk("lib")
+    );
+    expect(
+        &mut client,
+        &[
+            ("ACL DELUSER old", ":1"),
+            ("ACL SETUSER new", "OK"),
+            ("CONFIG SET hash-max-listpack-entries 77", "OK"),
+        ],
+    );
+}
+
+fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
+    for &node in nodes {
+        await_reply(cluster, node, "ACL USERS", "[default new]");
+        await_reply(cluster, node, "FCALL one 0", ":1");
+        await_reply(
+            cluster,
+            node,
+            "CONFIG GET hash-max-listpack-entries",
+            "[hash-max-listpack-entries 77]",
+        );
+    }
+}
+
+/// Group 0 is nodes 0 to 2, group 8192 node 3, and group 4096 node 4. Node 2 is stopped, and has missed the last split.
+fn with_a_missed_split() -> Cluster {
+    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[1, 1, 3, 1, 2]);
+    cluster.begin(3);
+    split_off(&mut cluster, 3..4, 8192);
+    expect(
+        &mut cluster.connect(2),
+        &[("SET c old", "OK"), ("ACL SETUSER old", "OK")],
+    );
+    leave_behind(&mut cluster, 2);
+    split_off(&mut cluster, 4..5, 4096);
+    expect(&mut cluster.connect(1), &[("SET c new", "OK")]);
+    change_catalog(&cluster, 1);
+    await_changed_catalog(&cluster, &[3, 4]);
+    cluster
+}
+
+#[test]
+fn a_survivor_learns_what_it_has_missed_and_its_old_group_is_fenced() {
+    let mut cluster = with_a_missed_split();
+    (0..2).for_each(|node| cluster.kill(node));
+    let led = format!(
+        "Group 4096 has slots 4096-8191, and is led by {}.",
+        cluster.address(4)
+    );
+    let dry_run = [
+        "It will be group 0, with slots 0-4095.",
+        &led,
+        "Group 8192 has slots 8192-16383, and is led by",
+        "Users, functions and settings will be the newest of any group",
+        "Nothing was changed.",
+    ];
+    expect_exit(&recover(&mut cluster, 2, ""), 0, &dry_run);
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes"),
+        0,
+        &["the only member of its group"],
+    );
+    cluster.start(2, &[]);
+    expect(
+        &mut cluster.connect(2),
+        &[("GET c", "new"), ("SET c newer", "OK"), ("INCR b", ":2")],
+    );
+    await_reply(&cluster, 4, "GET c", "newer");
+    await_changed_catalog(&cluster, &[2, 3, 4]);
+    await_reply(&cluster, 3, "ACL DELUSER new", ":1");
+    (2..5).for_each(|node| await_reply(&cluster, node, "ACL USERS", "[default]"));
+    await_groups(&cluster, 3);
+    await_healthy(&cluster, 4);
+    expect(&mut cluster.connect(2), &[("KEYS ?", "[b]")]);
+
+    expect_exit(
+        &recover(&mut cluster, 1, "--yes"),
+        1,
+        &["Group 0 is running"],
+    );
+    // Only the other groups can tell an old member that it is superseded.
+    (3..5).for_each(|node| cluster.pause(node));
+    cluster.start(0, &[]);
+    let old = cluster.address(0);
+    let refusal = format!("-ERR {old} has the data of epoch 0 of this group");
+    await_reply(&cluster, 2, &format!("RAFT ADDPEER {old}"), &refusal);
+    cluster.kill(0);
+    (3..5).for_each(|node| cluster.resume(node));
+    for _ in 0..2 {
+        (0..2).for_each(|node| cluster.start(node, &[]));
+        (0..2).for_each(|node| cluster.expect_end(node, SUPERSEDED));
+    }
+    cluster.wipe(0);
+    join(&mut cluster, 0, 2);
+    expect(
+        &mut cluster.connect(0),
+        &[("INCR b", ":3"), ("GET c", "newer")],
+    );
+}
+
+#[test]
+#[ignore = "takes long"]
+fn an_old_survivor_does_not_replace_a_recovered_group_that_lacks_a_quorum() {
+    let mut cluster = with_a_missed_split();
+    lose(&mut cluster, &[0]);
+    cluster.kill(1);
+    expect_exit(&recover(&mut cluster, 2, "--yes"), 0, &[]);
+    cluster.start(2, &[]);
+    join(&mut cluster, 0, 2);
+    await_groups(&cluster, 3);
+    cluster.kill(0);
+    eventually("no quorum", || cluster.field(2, "raft_has_quorum") == "0");
+    (3..5).for_each(|node| await_failure(&cluster, node));
+    let refusal = [
+        "has gone on without this node",
+        "still runs with the current data of group 0",
+    ];
+    expect_exit(&recover(&mut cluster, 1, "--yes"), 1, &refusal);
+}
+
+#[test]
+fn a_group_that_was_recovered_alone_cedes_slots_and_imposes_its_catalog() {
+    let mut cluster = with_a_missed_split();
+    lose(&mut cluster, &[0, 1]);
+    (3..5).for_each(|node| cluster.kill(node));
+    let refusal = [
+        "no leader of it answers",
+        "add --assume-down 8192",
+        "Nothing was changed.",
+    ];
+    expect_exit(&recover(&mut cluster, 2, "--yes"), 1, &refusal);
+    let shown = [
+        "with slots 0-8191",
+        "settings will be this node's, in all groups",
+    ];
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes --assume-down 8192"),
+        0,
+        &shown,
+    );
+    cluster.start(2, &[]);
+    expect(
+        &mut cluster.connect(2),
+        &[("GET c", "old"), ("ACL SETUSER later", "OK")],
+    );
+    expect_exit(&status(&cluster, 2), 4, &["group 8192: no member answers"]);
+
+    // It replays its split, of which the recovered log knows nothing.
+    cluster.start(4, &[]);
+    await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
+    await_reply(&cluster, 2, "GET c", "new");
+    cluster.start(3, &[]);
+    await_groups(&cluster, 3);
+    for node in 2..5 {
+        await_reply(&cluster, node, "ACL USERS", "[default later old]");
+        await_reply(&cluster, node, "FCALL one 0", "-ERR Function not found");
+    }
+    await_healthy(&cluster, 3);
+    expect(&mut cluster.connect(3), &[("ACL DELUSER later", ":1")]);
+    change_catalog(&cluster, 4);
+    await_changed_catalog(&cluster, &[2, 3, 4]);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_survivor_that_missed_the_first_split_finds_the_new_group() {
+    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[1, 1, 1, 2, 1]);
+    cluster.begin(3);
+    expect(&mut cluster.connect(2), &[("SET a old", "OK")]);
+    leave_behind(&mut cluster, 2);
+    split_off(&mut cluster, 3..5, 8192);
+    expect(&mut cluster.connect(1), &[("SET a new", "OK")]);
+    lose(&mut cluster, &[0, 1]);
+    await_failure(&cluster, 3);
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes"),
+        0,
+        &["It will be group 0, with slots 0-8191."],
+    );
+    cluster.start(2, &[]);
+    expect(&mut cluster.connect(2), &[("GET a", "new")]);
+    await_groups(&cluster, 2);
+
+    // Now the new group loses its quorum.
+    expect(
+        &mut cluster.connect(3),
+        &[("GET a", "new"), ("INCR b", ":2")],
+    );
+    (3..5).for_each(|node| cluster.kill(node));
+    expect_exit(
+        &recover(&mut cluster, 3, "--as-group 0"),
+        1,
+        &["has the data of group 8192"],
+    );
+    expect_exit(
+        &recover(&mut cluster, 3, "--yes"),
+        0,
+        &["group 8192, with slots 8192-16383."],
+    );
+    cluster.start(3, &[]);
+    await_reply(&cluster, 2, "GET a", "new");
+    cluster.start(4, &[]);
+    cluster.expect_end(4, SUPERSEDED);
+    cluster.wipe(4);
+    join(&mut cluster, 4, 3);
+    expect(
+        &mut cluster.connect(4),
+        &[("APPEND a er", ":5"), ("INCR b", ":3")],
+    );
+    await_healthy(&cluster, 2);
+}
+
+/// Runs `act` while a client increments `key` through `node`, without any error.
+fn while_serving(cluster: &mut Cluster, node: usize, key: &str, act: impl FnOnce(&mut Cluster)) {
+    let mut client = cluster.entrance(node).open(PATIENCE).unwrap();
+    let line = format!("INCR {key}");
+    let mut count = client.ask(&line).int();
+    std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+                count += 1;
+                assert_eq!(client.ask(&line), integer(count));
+            }
+        });
+        act(cluster);
+    });
+}
+
+fn as_group(cluster: &Cluster, group: u16, living: usize) -> String {
+    format!(
+        "--as-group {group} --join {} --yes",
+        cluster.address(living)
+    )
+}
+
+#[test]
+fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[2, 1, 1]);
+    let folder = tempfile::tempdir().unwrap();
+    cluster.begin(2);
+    split_off(&mut cluster, 2..3, 8192);
+    expect(
+        &mut cluster.connect(1),
+        &[("SET b saved", "OK"), ("ACL SETUSER old", "OK")],
+    );
+    await_reply(&cluster, 0, "GET b", "saved");
+    back_up(&cluster, program(), folder.path());
+    expect(&mut cluster.connect(1), &[("SET b lost", "OK")]);
+    change_catalog(&cluster, 1);
+    await_changed_catalog(&cluster, &[2]);
+    while_serving(&mut cluster, 2, "a", |cluster| {
+        lose(cluster, &[0, 1]);
+        await_failure(cluster, 2);
+        let peers = cluster.peers(2);
+        (0..2).for_each(|node| cluster.start(node, &["--cluster-peers", &peers]));
+        for node in 0..2 {
+            await_log(cluster, node, "so it does not bootstrap another");
+        }
+        // The command waits for a leader for longer than a bootstrap takes.
+        let refusal = cluster.ask(0, "SET a 0").unwrap();
+        assert!(refusal.is_error(""), "{refusal:?}");
+        assert_eq!(cluster.field(1, "raft_voters"), "");
+        lose(cluster, &[0, 1]);
+        for _ in 0..2 {
+            cluster.start(0, &[]);
+            cluster.expect_end(0, "but it has bootstrapped another");
+        }
+
+        cluster.wipe(0);
+        restore(cluster, 0, folder.path(), &["--slots", "0-8191"]);
+        let flags = as_group(cluster, 0, 2);
+        expect_exit(
+            &recover(cluster, 0, &flags),
+            0,
+            &["It will be group 0, with slots 0-8191."],
+        );
+        cluster.start(0, &[]);
+        join(cluster, 1, 0);
+        await_groups(cluster, 2);
+    });
+    (0..3).for_each(|node| await_reply(&cluster, node, "GET b", "saved"));
+    assert_eq!(cluster.ask(1, "GET a"), cluster.ask(2, "GET a"));
+    await_changed_catalog(&cluster, &[0, 1, 2]);
+    await_healthy(&cluster, 1);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
+    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[1, 3, 1, 1]);
+    let folder = tempfile::tempdir().unwrap();
+    cluster.begin(1);
+    expect(
+        &mut cluster.connect(0),
+        &[
+            ("SET a 1", "OK"),
+            ("SET b 1", "OK"),
+            ("SET c 1", "OK"),
+            ("ACL SETUSER old", "OK"),
+        ],
+    );
+    back_up(&cluster, program(), folder.path());
+    split_off(&mut cluster, 3..4, 8192);
+    split_off(&mut cluster, 1..3, 4096);
+    expect(
+        &mut cluster.connect(0),
+        &[("SET a 2", "OK"), ("SET c 2", "OK")],
+    );
+    change_catalog(&cluster, 0);
+    while_serving(&mut cluster, 0, "b", |cluster| {
+        lose(cluster, &[1, 2]);
+        await_failure(cluster, 0);
+        let flags = as_group(cluster, 4096, 3);
+        restore(cluster, 1, folder.path(), &["--slots", "4096-8000"]);
+        let refusal = "restored with slots 4096-8000, but group 4096 has slots 4096-8191";
+        expect_exit(&recover(cluster, 1, &flags), 1, &[refusal]);
+        cluster.wipe(1);
+
+        // By mistake two nodes are restored, and only the one with the higher address may stay.
+        restore(
+            cluster,
+            1,
+            folder.path(),
+            &["--slots", "4096-8000", "--allow-partial"],
+        );
+        restore(cluster, 2, folder.path(), &[]);
+        for node in 1..3 {
+            expect_exit(
+                &recover(cluster, node, &flags),
+                0,
+                &["It will be group 4096, with slots 4096-8191."],
+            );
+        }
+        let [fenced, kept] = match cluster.address(1) < cluster.address(2) {
+            true => [1, 2],
+            false => [2, 1],
+        };
+        (1..3).for_each(|node| cluster.start(node, &[]));
+        cluster.expect_end(fenced, SUPERSEDED);
+        cluster.wipe(fenced);
+        join(cluster, fenced, kept);
+        await_groups(cluster, 3);
+    });
+    for node in 0..4 {
+        await_reply(&cluster, node, "GET c", "1");
+        expect(&mut cluster.connect(node), &[("GET a", "2")]);
+    }
+    expect(&mut cluster.connect(1), &[("KEYS ?", "[c]")]);
+    await_changed_catalog(&cluster, &[0, 1, 2, 3]);
+    await_healthy(&cluster, 2);
+}

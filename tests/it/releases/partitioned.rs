@@ -1,0 +1,104 @@
+//! A rolling upgrade of a partitioned cluster.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quorate::catalog::version::NEWEST;
+
+use super::binary;
+use crate::groups::{
+    await_groups, await_reply, back_up, expect_exit, lose, recover, restore, split_off,
+};
+use crate::http::{Client, Events};
+use crate::kit::{Cluster, eventually, free_port, integer, program};
+
+/// A key of each group. Nodes 0 to 2 are the first group, and nodes 3 to 5 the second.
+const KEYS: [&str; 2] = ["b", "a"];
+
+/// The indexes of the first `count` increments in a feed, from index `from` on.
+fn increments(client: &Client, from: u64, count: usize) -> Vec<u64> {
+    let mut events = Events::of(client, &format!("/v1/changes?from={from}"));
+    let next = || Some(events.next());
+    let found = std::iter::from_fn(next).filter(|(name, _, data)| {
+        assert_eq!(name, "changes", "{data}");
+        data["changes"][0]["event"] == "incrby"
+    });
+    found.map(|(_, index, _)| index).take(count).collect()
+}
+
+fn subfolders(folder: &Path) -> BTreeSet<String> {
+    let items = std::fs::read_dir(folder).unwrap();
+    items
+        .map(|item| item.unwrap().file_name().into_string().unwrap())
+        .collect()
+}
+
+#[test]
+#[ignore = "long: builds release d9f6588"]
+fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
+    let old = binary("d9f6588");
+    let mut cluster =
+        Cluster::together(7, 1, &["--change-feed-size", "1mb"]).with_cores(&[1, 2, 1, 2, 1, 1, 1]);
+    cluster.set_program(old.clone());
+    cluster.begin(3);
+    split_off(&mut cluster, 3..6, 8192);
+    let clients =
+        [0, 1, 2, 3, 4, 5].map(|node| Client::beside(&cluster.entrance(node), free_port()));
+    let mut count = 0;
+    let mut restart = |cluster: &mut Cluster, node: usize| {
+        cluster.kill(node);
+        cluster.start(node, &["--http-port", &clients[node].port.to_string()]);
+        await_groups(cluster, 2);
+        count += 1;
+        for key in KEYS {
+            await_reply(cluster, node, &format!("EXISTS {key}"), ":");
+            assert_eq!(
+                cluster.ask(node, &format!("INCR {key}")),
+                Some(integer(count))
+            );
+        }
+    };
+    [0, 3]
+        .into_iter()
+        .for_each(|node| restart(&mut cluster, node));
+    let positions = [0, 3].map(|node| increments(&clients[node], 1, 2));
+    let [before, after] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    back_up(&cluster, &old, before.path());
+
+    cluster.set_program(program().into());
+    [3, 0, 1, 4, 5, 2]
+        .into_iter()
+        .for_each(|node| restart(&mut cluster, node));
+    eventually("the newest cluster version", || {
+        (0..6).all(|node| cluster.number(node, "raft_cluster_version") == u64::from(NEWEST))
+    });
+    for (node, client) in clients.iter().enumerate() {
+        assert_eq!(
+            cluster.info(node, "cluster", "cluster_group"),
+            ["0", "8192"][node / 3]
+        );
+        let known = &positions[node / 3];
+        let resumed = increments(client, known[0], 8);
+        assert!(
+            resumed.starts_with(known) && resumed.is_sorted(),
+            "{known:?} {resumed:?}"
+        );
+    }
+    back_up(&cluster, program(), after.path());
+    assert_eq!(subfolders(after.path()), subfolders(before.path()));
+
+    // The upgraded cluster splits again, and replaces a group from the old release's backup.
+    split_off(&mut cluster, 6..7, 4096);
+    lose(&mut cluster, &[3, 4, 5]);
+    restore(&cluster, 3, before.path(), &["--slots", "8192-16383"]);
+    let flags = format!("--as-group 8192 --join {} --yes", cluster.address(0));
+    expect_exit(
+        &recover(&mut cluster, 3, &flags),
+        0,
+        &["with slots 8192-16383"],
+    );
+    cluster.start(3, &[]);
+    await_groups(&cluster, 3);
+    await_reply(&cluster, 6, "GET a", "2");
+    await_reply(&cluster, 3, "GET b", "8");
+}
