@@ -40,7 +40,7 @@ RECIPE_TIMEOUT_S = 60
 
 MARKER = re.compile(r"(?m)^<!-- recipe: (\S+) -->$")
 BLOCK = re.compile(r"(?ms)\n```sh\n(.*?)^```$")
-SERVER = re.compile(r"cargo run |redis-server |quorate (--|\S+\.conf\b)")
+SERVER = re.compile(r"cargo run |redis-server |quorate (?!.*--cluster-recover)(--|\S+\.conf\b)")
 EXPECTATION = re.compile(r"\s# (prints|wait for) (.+)$")
 
 
@@ -61,6 +61,24 @@ RECIPES = {
             redis-cli -h 10.0.0.4 RAFT LEADER  # prints 10.0.0.2:6379
             redis-cli -h 10.0.0.4 INFO raft | grep -c ^raft_member  # prints 3
             redis-cli -h 10.0.0.4 WITH DURABILITY all SET k v  # prints OK
+        """,
+    ),
+    "lost-group": Recipe(
+        "docs/recovery.md",
+        before="""
+            printf 'cluster-secret recipe\\nprotected-mode no\\n' > quorate.conf
+            quorate quorate.conf --bind 10.0.0.1
+            quorate quorate.conf --bind 10.0.0.2 --join 10.0.0.1:6379 --join-as learner
+            redis-cli -h 10.0.0.1 RAFT SPLIT 10.0.0.2:6379 SLOT 8192 FORCE  # wait for OK
+            redis-cli -h 10.0.0.1 SET a saved  # prints OK
+            quorate backup --from 10.0.0.1:6379 backups
+            redis-cli -h 10.0.0.1 SET a lost  # prints OK
+            redis-cli -h 10.0.0.1 SET b kept  # prints OK
+            redis-cli -h 10.0.0.2 SHUTDOWN
+        """,
+        after="""
+            redis-cli -h 10.0.0.1 GET a  # prints saved
+            redis-cli -h 10.0.0.4 GET b  # prints kept
         """,
     ),
     "migration": Recipe(
