@@ -177,6 +177,16 @@ pub async fn start_raft(
     start_raft_on(config, layout, kept, parker).await
 }
 
+impl Kept {
+    /// Checks that a node may start on this. Returns whether it is empty.
+    fn check_startable(&self, config: &Config) -> Result<bool, Fatal> {
+        let (log, store) = (&*self.log, &self.store);
+        check_remembered(&self.meta, log, store, config.dir())?;
+        fence::check(&self.meta)?;
+        Ok(log.last().is_none() && log.purged().is_none() && store.newest().is_none())
+    }
+}
+
 /// Starts the group on what the disk keeps, and enters the cluster.
 pub async fn start_raft_on(
     config: &Config,
@@ -184,12 +194,10 @@ pub async fn start_raft_on(
     kept: Kept,
     parker: Parker,
 ) -> Result<Raft, Fatal> {
+    let is_new = kept.check_startable(config)?;
     let (log, meta, store) = (kept.log, kept.meta, kept.store);
-    check_remembered(&meta, &*log, &store, config.dir())?;
-    fence::check(&meta)?;
     let catalog = CatalogKeeper::new(config)?;
     let address = membership::own_address(config)?;
-    let is_new = log.last().is_none() && log.purged().is_none() && store.newest().is_none();
     let beginning = Beginning::of(config);
     membership::check_kind(&meta, config, is_new.then_some(&beginning)).await?;
     let is_behind = withheld_vote::at_start(&meta, kept.may_have_lost, config).await?;
