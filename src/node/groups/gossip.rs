@@ -420,9 +420,10 @@ impl Groups {
 
     fn question(&self, whole: bool, claimed: Option<u16>) -> Bytes {
         let mut request = self.request(GROUPS);
-        // A node that is still replaying its log has to hear of a later epoch too.
-        request.put_u8((whole || self.gossip.is_first_round_due()).into());
-        if self.has_own_report() {
+        // A node that has not replayed its log names no epoch, and has to hear of a later one too.
+        let is_named = self.has_own_report();
+        request.put_u8((whole || !is_named || self.gossip.is_first_round_due()).into());
+        if is_named {
             let caller = Caller {
                 group: self.group().id(),
                 epoch: self.group().epoch(),

@@ -243,7 +243,11 @@ fn a_survivor_that_missed_the_first_split_finds_the_new_group() {
     );
     cluster.start(3, &[]);
     await_reply(&cluster, 2, "GET a", "new");
+    // Its first questions get no answer, and without a quorum it does not replay its log.
+    cluster.stop(2);
     cluster.start(4, &[]);
+    await_log(&cluster, 4, "no leader");
+    cluster.start(2, &[]);
     cluster.expect_end(4, SUPERSEDED);
     cluster.wipe(4);
     join(&mut cluster, 4, 3);
