@@ -293,7 +293,15 @@ impl Groups {
         if !has_groups && !has_stored && !self.gossip.is_unsure.get() {
             return;
         }
-        self.probe_silent();
+        if !self.gossip.silent.borrow().is_empty()
+            && let Some(probing) = self.gossip.probing.raise()
+        {
+            let groups = self.clone();
+            rt::spawn(async move {
+                groups.probe_silent().await;
+                drop(probing);
+            });
+        }
         if let Some(report) = self.own_report() {
             self.cluster.map.borrow_mut().merge(report);
         }
@@ -313,7 +321,10 @@ impl Groups {
         let groups = self.clone();
         rt::spawn(async move {
             groups.gossip().await;
-            if groups.gossip.is_first_round_due.take() {
+            if groups.gossip.is_first_round_due() {
+                // Any of their members may know that this node's group was replaced.
+                groups.probe_silent().await;
+                groups.gossip.is_first_round_due.set(false);
                 groups.update_gate();
             }
             groups.store_map().await;
@@ -358,31 +369,26 @@ impl Groups {
     }
 
     /// Asks all members of the silent groups, and claims their addresses.
-    fn probe_silent(self: &Rc<Self>) {
+    async fn probe_silent(self: &Rc<Self>) {
+        let probe = async |(id, to): (u16, NodeAddress)| {
+            let call = self
+                .rpc()
+                .transport
+                .call(&to, self.question(false, Some(id)));
+            if self.take_answer(call).await && self.leader_of(id).is_some() {
+                self.gossip.silent.borrow_mut().remove(&id);
+            }
+        };
+        join_all(self.silent_members().into_iter().map(probe)).await;
+    }
+
+    fn silent_members(&self) -> Vec<(u16, NodeAddress)> {
         let (map, silent) = (self.cluster.map.borrow(), self.gossip.silent.borrow());
         let is_probed = |id: &u16| silent.contains(id) && map.epoch(*id).is_some();
         let members = map
             .members()
             .filter(|(id, one)| is_probed(id) && one.address != self.cluster.address);
-        let members: Vec<(u16, NodeAddress)> =
-            members.map(|(id, one)| (id, one.address.clone())).collect();
-        let Some(probing) = self.gossip.probing.raise().filter(|_| !members.is_empty()) else {
-            return;
-        };
-        let groups = self.clone();
-        rt::spawn(async move {
-            let probe = async |(id, to): (u16, NodeAddress)| {
-                let call = groups
-                    .rpc()
-                    .transport
-                    .call(&to, groups.question(false, Some(id)));
-                if groups.take_answer(call).await && groups.leader_of(id).is_some() {
-                    groups.gossip.silent.borrow_mut().remove(&id);
-                }
-            };
-            join_all(members.into_iter().map(probe)).await;
-            drop(probing);
-        });
+        members.map(|(id, one)| (id, one.address.clone())).collect()
     }
 
     /// Asks the leader of a group, if that is preferred and known, or else its next member. Returns whether the
