@@ -7,7 +7,7 @@
 //! | give, or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
 //! | own | new | Once the old group has confirmed that it gave them. |
 //!
-//! | row of [`Table::Partition`] | value, in digits |
+//! | row, beside those of `partition.rs` | value, in digits |
 //! |---|---|
 //! | `epoch` | that of the last split in this log |
 //! | `undecided` | 1 until that split is decided |
