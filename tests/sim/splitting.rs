@@ -250,9 +250,12 @@ fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) 
         }),
         Ambush::Abandon => {
             cluster.kill(victim);
+            // Nothing else starts it meanwhile, not even the end of the run.
+            victim.is_spare.set(true);
             let (cluster, victim) = (cluster.clone(), victim.clone());
             return rt::spawn(async move {
                 pause(9000, 12_000).await;
+                victim.is_spare.set(false);
                 come_back(&cluster, &victim, 100);
             });
         }
