@@ -47,6 +47,7 @@ pub const AFTER_SCRIPT: u8 = 15;
 pub struct Relay {
     group: Group,
     transport: Transport,
+    address: NodeAddress,
     parker: Parker,
     /// What this node's cores share.
     cores: OnceCell<(SubscriberFilter, Progress)>,
@@ -83,10 +84,11 @@ struct Peer {
 }
 
 impl Relay {
-    pub fn new(group: Group, transport: Transport, parker: Parker) -> Relay {
+    pub fn new(group: Group, transport: Transport, address: NodeAddress, parker: Parker) -> Relay {
         Relay {
             group,
             transport,
+            address,
             parker,
             cores: OnceCell::new(),
             peers: RefCell::default(),
@@ -120,20 +122,29 @@ impl Relay {
     }
 
     /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
+    ///
+    /// Each address stands once, and this node's not at all. An outdated map or membership has a wiped node under its old
+    /// id, and it would get each message twice.
     fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, own) = (self.group.state(), self.group.id());
         let groups = self.groups.borrow();
         let foreign = groups.iter().filter(|(group, ..)| *group != own);
-        let mut others: BTreeMap<_, _> = foreign
-            .map(|(_, id, address)| (*id, (address.clone(), true)))
-            .collect();
+        let mut others = BTreeMap::new();
+        let mut add = |id: u64, address: NodeAddress, lacks_log: bool| {
+            others.retain(|_, (known, _)| *known != address);
+            others.insert(id, (address, lacks_log));
+        };
+        foreign
+            .clone()
+            .for_each(|(_, id, address)| add(*id, address.clone(), true));
         for one in &state.members {
-            let has_left = one.leaves_for.is_some() && others.contains_key(&one.member.id);
+            let has_left =
+                one.leaves_for.is_some() && foreign.clone().any(|(_, id, _)| *id == one.member.id);
             if let (false, Ok(address)) = (has_left, one.member.address.parse()) {
-                others.insert(one.member.id, (address, one.member.is_witness));
+                add(one.member.id, address, one.member.is_witness);
             }
         }
-        others.remove(&state.node_id);
+        others.retain(|id, (address, _)| *id != state.node_id && *address != self.address);
         others
     }
 
@@ -148,9 +159,11 @@ impl Relay {
         let is_forking = own != 0 && self.groups.borrow().iter().all(|(group, ..)| *group != own);
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| {
-            let stays = others
-                .get(id)
-                .map_or(is_forking, |(address, _)| *address == peer.address);
+            let is_replaced = || others.values().any(|(address, _)| *address == peer.address);
+            let stays = match others.get(id) {
+                Some((address, _)) => *address == peer.address,
+                None => is_forking && !is_replaced(),
+            };
             if !stays {
                 self.with_queue(peer, MessageQueue::close);
             }

@@ -218,7 +218,7 @@ pub async fn start_raft_on(
     let (finder, promise) = (finder(config, &address)?, Promise::of(meta.clone())?);
     let digests = Rc::new(Digests::new(layout.shards));
     let cluster = transport.zip(address).map(|(transport, address)| {
-        let (relay, eventual) = between_nodes(&group, &transport, &parker);
+        let (relay, eventual) = between_nodes(&group, &transport, &address, &parker);
         let rpc = Rc::new(Rpc {
             sequencer: sequencer.clone(),
             group: group.clone(),
@@ -298,12 +298,16 @@ fn is_shared(layout: Layout) -> bool {
 fn between_nodes(
     group: &Group,
     transport: &Transport,
+    address: &NodeAddress,
     parker: &Parker,
 ) -> (Rc<Relay>, Rc<Exchange>) {
     let parts = || (group.clone(), transport.clone(), parker.clone());
     let ((group, way, waker), others) = (parts(), parts());
     let exchange = Exchange::new(others.0, others.1, others.2);
-    (Rc::new(Relay::new(group, way, waker)), Rc::new(exchange))
+    (
+        Rc::new(Relay::new(group, way, address.clone(), waker)),
+        Rc::new(exchange),
+    )
 }
 
 /// What looks for other nodes, where the settings say how.
