@@ -175,9 +175,10 @@ impl Catalog {
         })
     }
 
-    /// What has the new group serve its slots. `None` unless it waits for them.
-    pub fn owning(&self) -> Option<Change> {
-        let (handover, _) = self.awaited()?;
+    /// What has the new `group` serve its slots. `None` unless it is the one that waits for them: a log also holds the
+    /// splits that made its group's ancestors.
+    pub fn owning(&self, group: u16) -> Option<Change> {
+        let (handover, _) = self.awaited().filter(|(one, _)| one.group == group)?;
         Some(change([
             row(END, self.number(AWAITED)),
             row(AWAITED, 0),
@@ -247,13 +248,30 @@ mod tests {
         assert_eq!([&parent, &child].map(|one| one.decision(FIRST)), [None; 2]);
 
         let parent = after(&parent, parent.giving(FIRST, [&b"a:1"[..]].into_iter()));
-        let child = after(&child, child.owning());
+        let child = after(&child, child.owning(5000));
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert!(parent.is_given(FIRST) && child.is_given(FIRST));
-        assert!(parent.aborting(FIRST).is_none() && child.owning().is_none());
+        assert!(parent.aborting(FIRST).is_none() && child.owning(5000).is_none());
         assert_eq!(
             ["a:1", "b:1"].map(|one| parent.left_for(one)),
             [Some(5000), None]
+        );
+    }
+
+    #[test]
+    fn the_slots_given_to_a_parent_are_not_those_of_its_child() {
+        let parent = after(&frozen(), frozen().awaiting(FIRST));
+        let parent = after(&parent, parent.owning(FIRST.group));
+        let second = Handover {
+            group: 9000,
+            epoch: 2,
+        };
+        let parent = after(&parent, parent.freezing(second));
+        let child = after(&parent, parent.awaiting(second));
+        assert!(child.owning(FIRST.group).is_none());
+        assert_eq!(
+            after(&child, child.owning(9000)).slots().to_string(),
+            "9000-16383"
         );
     }
 

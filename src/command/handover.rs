@@ -17,7 +17,7 @@ pub const AWAIT: u16 = 559;
 pub const GIVE: u16 = 560;
 /// `__abort group epoch` decides a split, and returns the same.
 pub const ABORT: u16 = 561;
-/// `__own`: the new group serves its slots.
+/// `__own group`: the new group serves its slots.
 pub const OWN: u16 = 562;
 /// `__cede group epoch`: that group has slots which this one still claims.
 pub const CEDE: u16 = 563;
@@ -53,8 +53,9 @@ pub(super) const SPECS: &[Spec] = &[
     spec(ABORT, "__abort", 3, |context, args| {
         step(context, args, Catalog::aborting)
     }),
-    spec(OWN, "__own", 1, |context, _| {
-        apply(context, Catalog::owning)
+    spec(OWN, "__own", 2, |context, args| {
+        let group = number(args)?;
+        apply(context, |catalog| catalog.owning(group))
     }),
     spec(CEDE, "__cede", 3, |context, args| {
         step(context, args, Catalog::ceding)

@@ -51,12 +51,10 @@ impl Groups {
     pub(super) fn awaited(&self) -> Option<(Handover, u16)> {
         let catalog = self.catalog.borrow();
         // Without a quorum the fork entry is not applied.
-        let forked = catalog
-            .undecided()
-            .filter(|one| one.group == self.group().id());
-        catalog
-            .awaited()
-            .or(forked.map(|one| (one, catalog.slots().start)))
+        let forked = catalog.undecided().map(|one| (one, catalog.slots().start));
+        // A node that replays its log passes through the splits that made its group's ancestors.
+        let awaited = catalog.awaited().or(forked);
+        awaited.filter(|(one, _)| one.group == self.group().id())
     }
 
     /// In the new group: asks the old one, and acts on its answer. A node without a leader only finds out about an abort.
@@ -79,8 +77,8 @@ impl Groups {
         match decision {
             Some(Decision::Given) if is_ready => {
                 rt::failpoint("slots-given");
-                let mut own = Vec::new();
-                mutation::write_slices(&mut own, OWN, mutation::MANY, 0, &[]);
+                let (mut own, group) = (Vec::new(), handover.group.to_string());
+                mutation::write_slices(&mut own, OWN, mutation::MANY, 0, &[group.as_bytes()]);
                 let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(own, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
                 self.wait_until(SPLIT_WAIT_MS, || self.awaited().is_none()).await;

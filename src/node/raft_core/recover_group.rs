@@ -307,7 +307,7 @@ impl Place {
         }
         // The log may end before the group took its slots. If nobody knows that it did, it asks as usual.
         if self.survey.map.epoch(self.group).is_some() {
-            push(OWN, &[]);
+            push(OWN, &[&digits(self.group.into())]);
         }
         if let Some(copy) = &self.shared_catalog {
             push(ADOPT, &[copy]);
