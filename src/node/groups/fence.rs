@@ -96,15 +96,13 @@ impl Groups {
             if is_news {
                 tracing::warn!("{what}, so it does not bootstrap another. {advice}");
             }
-        } else if cluster.cluster_id.known() == 0 && !self.group().has_first_members() {
-            // It has rejoined that group, and has yet to learn the cluster's id.
+        } else if cluster.cluster_id.known() == 0 {
+            // It has yet to learn its cluster's id, which may be the caller's.
         } else if cluster.is_new && cluster.founding.is_recent() && self.group().has_first_members()
         {
-            if cluster.cluster_id.known() != 0 {
-                self.fence(format!(
-                    "{what}, but it has bootstrapped another. {advice}, and empty this directory"
-                ));
-            }
+            self.fence(format!(
+                "{what}, but it has bootstrapped another. {advice}, and empty this directory"
+            ));
         } else if is_news {
             tracing::error!("{what}, but it is in another cluster: both may serve the same keys");
         }

@@ -274,9 +274,7 @@ impl Groups {
 
     /// The start of a call of this kind.
     fn request(&self, kind: u8) -> BytesMut {
-        let mut request = BytesMut::from(&[kind][..]);
-        request.put_u64_le(self.cluster.cluster_id.known());
-        request
+        request(kind, self.cluster.cluster_id.known())
     }
 
     /// Calls a node, which may be this one.
@@ -291,6 +289,13 @@ impl Groups {
         let answer = self.clone().call(request.freeze());
         Box::pin(async { Ok(answer.await) })
     }
+}
+
+/// The start of a call of this kind to a node of that cluster.
+fn request(kind: u8, cluster_id: u64) -> BytesMut {
+    let mut request = BytesMut::from(&[kind][..]);
+    request.put_u64_le(cluster_id);
+    request
 }
 
 /// A successful answer with this result.

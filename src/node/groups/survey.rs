@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::future::{LocalBoxFuture, join_all, ready};
 
 use crate::address::NodeAddress;
@@ -22,7 +22,7 @@ use crate::raft::{PeerHandler, Transport};
 use crate::rt::{self, net};
 
 use super::caller::Caller;
-use super::{GROUPS, SHARED_CATALOG};
+use super::{GROUPS, SHARED_CATALOG, request};
 
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -163,10 +163,4 @@ impl Survey {
         let copy = answer.slice_ref(rpc::done(&answer)?);
         Change::from_bytes(&copy).is_ok().then_some(copy)
     }
-}
-
-fn request(kind: u8, cluster_id: u64) -> BytesMut {
-    let mut request = BytesMut::from(&[kind][..]);
-    request.put_u64_le(cluster_id);
-    request
 }
