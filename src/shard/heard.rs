@@ -5,6 +5,7 @@ use crate::command::{At, Denied, Fanout, Group, Listener, Spec};
 use crate::keyspace::{Change, Event, Events, OrderSlice};
 use crate::metrics::Timing;
 use crate::resp::{Args, Reply};
+use crate::slot::SlotRange;
 use crate::value::Digest;
 
 use super::delivery::{Caller, WaiterId};
@@ -136,6 +137,10 @@ impl<H: Host> Host for Heard<'_, H> {
         if !self.has_to_wait() {
             self.host.ran(spec, args, caller, timing, reply);
         }
+    }
+
+    fn slots_changed(&mut self, at: At, before: SlotRange, after: SlotRange) {
+        self.host.slots_changed(at, before, after);
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {

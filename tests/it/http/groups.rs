@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::changes::Events;
 use super::{Answer, Client};
 use crate::clients::split::{await_groups, split};
-use crate::kit::{Cluster, eventually, free_port, ok};
+use crate::kit::{Cluster, command, eventually, free_port, ok};
 
 /// What is added to log indexes in the feed of the new group.
 const NEW_GROUP: u64 = 8192 * 10u64.pow(15);
@@ -219,4 +219,24 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
         pair.set("foo");
         assert!(expect(&mut events, "set", Some("foo")) > in_new);
     }
+}
+
+#[test]
+fn the_feed_shows_a_split_while_clients_are_blocked() {
+    let pair = Pair::new([1, 1]);
+    let _blocked = [(0, "{bar}list"), (1, "{foo}list")].map(|(node, key)| {
+        let mut client = pair.cluster.connect(node);
+        client.send(&command(&["BLPOP", key, "0"])).unwrap();
+        eventually("a blocked client", || {
+            pair.cluster.info(node, "clients", "blocked_clients") == "1"
+        });
+        client
+    });
+    let [mut old, mut new] = [0, 1].map(|node| pair.feed(node, 0));
+    split(&pair.cluster, 1);
+    pair.set("bar");
+    pair.set("foo");
+    let at = expect(&mut old, "split:8192", None);
+    assert_eq!(expect(&mut new, "split:8192", None), at);
+    assert!(expect(&mut new, "group:8192", None) > NEW_GROUP + at);
 }
