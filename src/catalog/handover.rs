@@ -14,6 +14,7 @@
 //! | `awaited`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
 //! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
 //! | `left:ADDRESS` | the group that the node at this address has left for |
+//! | `generation` | see [`Catalog::generation`] |
 
 use crate::slot::SlotRange;
 
@@ -24,11 +25,12 @@ const EPOCH: &[u8] = b"epoch";
 const UNDECIDED: &[u8] = b"undecided";
 const AWAITED: &[u8] = b"awaited";
 const PARENT: &[u8] = b"parent";
+pub(super) const GENERATION: &[u8] = b"generation";
 const GIVEN: &str = "given:";
 const LEFT: &str = "left:";
 
 pub(super) fn is_known(name: &[u8]) -> bool {
-    [EPOCH, UNDECIDED, AWAITED, PARENT].contains(&name)
+    [EPOCH, UNDECIDED, AWAITED, PARENT, GENERATION].contains(&name)
         || name.starts_with(GIVEN.as_bytes())
         || name.starts_with(LEFT.as_bytes())
 }
@@ -69,6 +71,17 @@ fn change(rows: impl IntoIterator<Item = Row>) -> Change {
 }
 
 impl Catalog {
+    /// Rises with each forced recovery, after which log indexes are reused. 0 before the first; a split inherits it.
+    #[inline]
+    pub fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// The change that starts a generation. `None` unless it is a later one.
+    pub fn recovering(&self, generation: u32) -> Option<Change> {
+        (generation > self.generation).then(|| change([row(GENERATION, generation.into())]))
+    }
+
     /// The epoch of the last split in this log; 0 if none had one.
     pub fn split_epoch(&self) -> u32 {
         self.number(EPOCH) as u32

@@ -122,6 +122,7 @@ pub struct Catalog {
     source: Option<Source>,
     /// `None` in a cluster of one group.
     partition: Option<Partition>,
+    generation: u32,
     /// What the rows of users come to. Made when it is asked for, out of those before where they are the same.
     users: OnceLock<Arc<Users>>,
     users_before: Option<Arc<Users>>,
@@ -142,6 +143,7 @@ impl Default for Catalog {
             owners: Owners::new(),
             source: None,
             partition: None,
+            generation: 0,
             users: OnceLock::new(),
             users_before: None,
             image: OnceLock::new(),
@@ -375,6 +377,7 @@ impl Catalog {
             format!("{what}: {}", version::ADVICE)
         })?;
         self.partition = self.read_partition()?;
+        self.generation = self.number(handover::GENERATION) as u32;
         if self.is_partitioned() {
             // Both are refused before a split and after it, but may have been in the log just before it.
             (self.source, settings.eventual) = (None, 0);

@@ -9,8 +9,8 @@ pub const FIRST: u16 = 1;
 /// of a source's dropped writes, and partitioning.
 pub const SECOND: u16 = 2;
 
-/// Adds `min-durability`, a default `script-max-memory` that fits the members, epochs of groups, and splits that can be
-/// aborted.
+/// Adds `min-durability`, a default `script-max-memory` that fits the members, epochs and generations of groups, and
+/// splits that can be aborted.
 pub const THIRD: u16 = 3;
 
 /// The newest that this build speaks. It speaks every earlier one as well.

@@ -9,6 +9,7 @@ use crate::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_WAITING_BYTES_MAX};
 use crate::slot::SlotRange;
 use crate::version::Version;
 
+use super::position::History;
 use super::writer::Message;
 
 /// Of a database as a whole.
@@ -27,8 +28,8 @@ pub(super) struct Part {
     pub reached: u64,
     /// Of what stands up to this index, something was not noted.
     pub lost: Option<u64>,
-    /// The groups that the node has entered, each with its first log index there.
-    pub entered: Vec<(u64, u16)>,
+    /// The histories that the node has entered, each with its first log index there.
+    pub entered: Vec<(u64, History)>,
 }
 
 /// One shard's.
@@ -41,7 +42,7 @@ pub struct ChangeBuffer {
     consumers: Arc<AtomicUsize>,
     lost: u64,
     told: Option<u64>,
-    group: u16,
+    history: History,
 }
 
 impl ChangeBuffer {
@@ -61,7 +62,7 @@ impl ChangeBuffer {
             consumers,
             lost: 0,
             told: None,
-            group: 0,
+            history: History::default(),
         }
     }
 
@@ -105,19 +106,27 @@ impl ChangeBuffer {
             (true, false) if before.count() == 0 => return,
             (true, false) => format!("split-aborted:{}", before.end),
         };
-        self.enter(Version(at.0).index(), after.start);
+        self.enter(Version(at.0).index(), after.start, self.history.generation);
         self.note(at, 0, &name, None);
     }
 
-    /// The shard's state is of this group. If no split has led there, a checkpoint has. Precedes `reached`.
-    pub fn follow_group(&mut self, group: u16) {
-        self.enter(self.lost, group);
+    /// Records a forced recovery as a gap: any consumer may have read writes that it has lost.
+    pub fn note_recovery(&mut self, at: (u64, usize), generation: u32) {
+        let index = Version(at.0).index();
+        self.enter(index, self.history.group, generation);
+        self.lose(index);
     }
 
-    fn enter(&mut self, index: u64, group: u16) {
-        if group > self.group {
-            self.group = group;
-            self.part.entered.push((index, group));
+    /// Sets the group and the generation of the shard's state, which a checkpoint may have changed. Precedes `reached`.
+    pub fn set_history(&mut self, group: u16, generation: u32) {
+        self.enter(self.lost, group, generation);
+    }
+
+    fn enter(&mut self, index: u64, group: u16, generation: u32) {
+        let history = History { group, generation };
+        if history > self.history {
+            self.history = history;
+            self.part.entered.push((index, history));
         }
     }
 

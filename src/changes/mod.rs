@@ -29,7 +29,7 @@
 //!
 //! Invariants
 //! - A consumer gets each change once and in order, or is told that some are lost.
-//! - A position in another group's log, after the two have parted, is a gap.
+//! - A position in another group's log, after the two have parted, is a gap. So is one from before a forced recovery.
 //! - A node rewrites the changes that it replays at startup, so the files never hold what the log has lost.
 //! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
 //! - A slow consumer costs nothing: it reads from the files.
@@ -54,7 +54,8 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSet {
     /// Place in the log. Who has dealt with it goes on behind it. In a partitioned cluster the group's id times
-    /// 10<sup>15</sup> is added, since log indexes repeat across groups.
+    /// 10<sup>15</sup> is added, since log indexes repeat across groups. A forced recovery adds a multiple of
+    /// 2 × 10<sup>12</sup>, since they repeat after it too.
     pub index: u64,
     /// In the order in which they happened.
     pub changes: Vec<Change>,

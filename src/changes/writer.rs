@@ -153,8 +153,8 @@ impl Thread {
 
     fn take(&mut self, part: Part) {
         self.lost = self.lost.max(part.lost.unwrap_or(0));
-        for (since, group) in &part.entered {
-            self.lineage.enter(*since, *group);
+        for (since, history) in &part.entered {
+            self.lineage.enter(*since, *history);
         }
         self.join.add(part);
     }

@@ -27,6 +27,8 @@ pub const BECOME: u16 = 564;
 pub const ADOPT: u16 = 565;
 /// `__outrank revision`: raises the shared catalog's revision past that one, and past its own.
 pub const OUTRANK: u16 = 566;
+/// `__recovered generation`: a forced recovery starts that generation.
+pub const RECOVERED: u16 = 567;
 
 type Handler = for<'k> fn(&'k mut Context<'_>, Args<'_>) -> Outcome<'k>;
 
@@ -74,6 +76,10 @@ pub(super) const SPECS: &[Spec] = &[
         apply(context, |catalog| {
             Some(Change::past_revision(revision.max(catalog.revision())))
         })
+    }),
+    spec(RECOVERED, "__recovered", 2, |context, args| {
+        let generation = number(args)?;
+        apply(context, |catalog| catalog.recovering(generation))
     }),
 ];
 

@@ -5,7 +5,7 @@ use crate::resp::{Args, Error};
 
 use super::families::connection::session;
 use super::families::scripting::KEEP;
-use super::handover::OUTRANK;
+use super::handover::RECOVERED;
 use super::partition::RELEASE;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, Keys, Reach, Spec};
@@ -41,7 +41,7 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         // down, nobody could lower the minimum or revoke a password.
         CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
         // No client's writes.
-        RELEASE..=OUTRANK | KEEP | REFUSED => Durability::Low,
+        RELEASE..=RECOVERED | KEEP | REFUSED => Durability::Low,
         _ => minimum,
     }
 }

@@ -11,6 +11,7 @@ use crate::legacy::FIXED_REPLY;
 use crate::resp::{Args, Error, Reply, Span};
 use crate::session::Watched;
 use crate::value::ImageReader;
+use crate::version::Version;
 
 use super::context::Context;
 use super::spec::{Category, Combine, Flags, Group, Keys, Outcome, Reach, Route, Spec};
@@ -219,14 +220,15 @@ pub fn run_transaction(
     args: Args<'_>,
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Reply<'static> {
-    let mut unchanged = true;
+    let (mut unchanged, generation) = (true, context.catalog.generation());
     each_watched(args.get(1), |db, key, version| {
         unchanged &= context.at(key, |context| {
             let database = context.keyspace.db(db as usize);
-            match context.is_legacy {
-                true => database.legacy_version_of(key, context.now_ms) == version,
-                false => database.version_of(key, context.now_ms) == version,
-            }
+            let current = match context.is_legacy {
+                true => database.legacy_version_of(key, context.now_ms),
+                false => database.version_of(key, context.now_ms),
+            };
+            Version(current).external(generation) == version
         });
     });
     if !unchanged {
@@ -262,8 +264,9 @@ fn refused<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let version = Version(context.database().version_of(args.get(1), context.now_ms));
     Ok(Reply::Int(
-        context.database().version_of(args.get(1), context.now_ms) as i64,
+        version.external(context.catalog.generation()) as i64
     ))
 }
 

@@ -35,7 +35,7 @@ pub struct SurvivorState {
     pub addresses: BTreeSet<String>,
 }
 
-/// What a recovered group of a partitioned cluster begins with.
+/// What a recovered group begins with.
 pub struct Rebirth {
     pub group: u16,
     /// Not below that of the log.

@@ -86,6 +86,9 @@ impl Shard {
             if before != after {
                 host.slots_changed((version, self.id), before, after);
             }
+            if catalog.generation() != self.catalog.generation() {
+                host.recovered((version, self.id), catalog.generation());
+            }
             if before != after || !catalog.allows_drop() {
                 self.drop_progress = DropProgress::default();
             }

@@ -38,6 +38,9 @@ pub trait Host: Listener {
     /// A step of a split has changed the slots that this node serves.
     fn slots_changed(&mut self, _at: At, _before: SlotRange, _after: SlotRange) {}
 
+    /// The entry of a forced recovery has started this [generation](Catalog::generation).
+    fn recovered(&mut self, _at: At, _generation: u32) {}
+
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 

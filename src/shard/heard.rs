@@ -143,6 +143,10 @@ impl<H: Host> Host for Heard<'_, H> {
         self.host.slots_changed(at, before, after);
     }
 
+    fn recovered(&mut self, at: At, generation: u32) {
+        self.host.recovered(at, generation);
+    }
+
     fn send(&mut self, shard: usize, message: ShardMessage) {
         self.host.send(shard, message);
     }

@@ -179,7 +179,8 @@ impl Engine {
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
         if let (Some(change_buffer), Some(shard)) = (&mut out.change_buffer, &shard) {
-            change_buffer.follow_group(shard.catalog().slots().start);
+            let catalog = shard.catalog();
+            change_buffer.set_history(catalog.slots().start, catalog.generation());
             change_buffer.reached(shard.applied());
         }
         Engine {

@@ -512,6 +512,12 @@ impl<C: Clients> Host for Link<'_, C> {
         }
     }
 
+    fn recovered(&mut self, at: At, generation: u32) {
+        if let Some(change_buffer) = &mut self.out.change_buffer {
+            change_buffer.note_recovery(at, generation);
+        }
+    }
+
     fn misrouted(&mut self, origin: usize, forward: Forward) {
         match origin < self.out.layout.cores {
             true => self.out.partition.forwards.push(forward),

@@ -353,7 +353,8 @@ impl Engine {
     /// back.
     pub(in crate::node) fn forget_delivered(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.out.change_buffer, &self.shard) {
-            change_buffer.follow_group(shard.catalog().slots().start);
+            let catalog = shard.catalog();
+            change_buffer.set_history(catalog.slots().start, catalog.generation());
             change_buffer.reached(shard.applied());
         }
         if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::address::NodeAddress;
 use crate::catalog::{Change, Handover, version};
 use crate::clock;
-use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN};
+use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN, RECOVERED};
 use crate::command::partition::RELEASE;
 use crate::command::{CATALOG, mutation};
 use crate::config::{Config, Recovery};
@@ -242,7 +242,7 @@ impl Place {
             .iter()
             .filter_map(|(_, to)| to.as_ref()?.epoch);
         let highest = marked.fold(self.epoch.max(self.survey.map.highest_epoch()), u32::max);
-        match self.is_third() && self.cluster_id().is_some() {
+        match self.is_third() {
             true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS + self.epoch_offset,
             false => self.epoch,
         }
@@ -271,7 +271,7 @@ impl Place {
             group: self.group,
             epoch: self.next_epoch(),
             // The commands read neither the time nor the seed.
-            payload: (self.is_partitioned() && !commands.is_empty())
+            payload: (!commands.is_empty())
                 .then(|| writer.seal(written_ms.unwrap_or_else(clock::now_ms), 0)),
         }
     }
@@ -283,11 +283,12 @@ impl Place {
         };
         let digits = |number: u64| number.to_string().into_bytes();
         let (next, revision) = (self.next_group(), self.survey.map.highest_revision());
+        let shares_catalog = self.group == 0 && self.is_partitioned();
         if !self.is_third() {
             if let Some(next) = next {
                 push(RELEASE, &[&digits(next.group.into())]);
             }
-            if self.group == 0 {
+            if shares_catalog {
                 push(CATALOG, &[&Change::past_revision(revision).to_bytes()]);
             }
             return commands;
@@ -312,9 +313,12 @@ impl Place {
         if let Some(copy) = &self.shared_catalog {
             push(ADOPT, &[copy]);
         }
-        if self.group == 0 {
+        if shares_catalog {
             push(OUTRANK, &[&digits(revision)]);
         }
+        // Derived from the epoch, which the other groups remember even if this one has lost its log.
+        let generation = self.next_epoch() / RECOVERY_EPOCHS;
+        push(RECOVERED, &[&digits(generation.into())]);
         commands
     }
 }

@@ -7,11 +7,13 @@
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
+//! - `generations`: feed positions and key versions across a forced recovery.
 
 mod aborts;
 mod bootstrap;
 mod commands;
 mod disasters;
+mod generations;
 mod objections;
 mod splits;
 mod unowned;

@@ -8,6 +8,7 @@ use crate::command::spec::{Flags, Keys, Outcome, Spec};
 use crate::config::First;
 use crate::keyspace::{Clock, EntryRef};
 use crate::resp::{Args, Error, Reply};
+use crate::version::Version;
 
 use super::specs::{SECOND, spec};
 
@@ -89,8 +90,10 @@ pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 }
 
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let generation = context.catalog.generation();
     look(context, args, |entry| {
-        Ok(Reply::Int(entry.version() as i64))
+        let version = Version(entry.version()).external(generation);
+        Ok(Reply::Int(version as i64))
     })
 }
 
