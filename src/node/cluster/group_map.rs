@@ -165,6 +165,12 @@ impl GroupMap {
         served.sum::<usize>() < SlotRange::ALL.count()
     }
 
+    /// Whether a group may claim slots of the next one: it has reported them as its own, or has not reported yet.
+    pub fn may_overlap(&self, id: u16) -> bool {
+        let known = self.groups.get(&id);
+        known.is_some_and(|(group, _)| group.slots.end > self.route(id).end)
+    }
+
     /// Every member with its group.
     pub fn members(&self) -> impl Iterator<Item = (u16, &MemberView)> {
         let groups = self.groups.iter();
@@ -413,6 +419,10 @@ pub(in crate::node) mod tests {
         assert_eq!(map.route(5000).to_string(), "0-8999");
         map.merge(led(100..16384, 3, 0));
         assert!(!map.has_gap());
+        assert_eq!(
+            [0, 100, 9000].map(|id| map.may_overlap(id)),
+            [false, true, false]
+        );
         let routes = [99, 100, 16383].map(|slot| map.route(slot).to_string());
         assert_eq!(routes, ["0-99", "100-8999", "9000-16383"]);
     }

@@ -224,13 +224,15 @@ impl Groups {
         (1..crate::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
-    /// Answers a question for reports. A caller of an earlier epoch gets the whole map, which tells it so.
+    /// Answers a question for reports. A caller that may be superseded, or may have missed a split, gets the whole map.
     pub(super) fn serve_reports(self: Rc<Self>, whole: bool, caller: Option<Caller>) -> Bytes {
         let Some(caller) = caller else {
             return done(&self.reports(whole));
         };
         let known = self.cluster.map.borrow().epoch(caller.group);
-        let answer = done(&self.reports(whole || known > Some(caller.epoch)));
+        let may_be_outdated =
+            known != Some(caller.epoch) || self.cluster.map.borrow().may_overlap(caller.group);
+        let answer = done(&self.reports(whole || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
                 // Without a caller, or two nodes that lack each other would ask on and on.

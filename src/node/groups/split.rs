@@ -11,7 +11,9 @@ use futures::future::join_all;
 use crate::catalog::{Catalog, Handover, version};
 use crate::command::partition::WEIGH;
 use crate::error::Unavailable;
-use crate::limits::{CAUGHT_UP_ENTRIES_MAX, DIGESTS_KEPT, FORWARD_BACKOFF_MS_MAX, SPLIT_WAIT_MS};
+use crate::limits::{
+    CAUGHT_UP_ENTRIES_MAX, DIGESTS_KEPT, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
+};
 use crate::node::cluster::digests::Point;
 use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
@@ -56,6 +58,7 @@ impl Groups {
         self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
             .await;
         check_catalog(&self.catalog(), slot)?;
+        self.check_sole_owner().await?;
         self.check_members(&ids, force).await?;
         self.check_caught_up(&learners).await?;
         let weighed = match slot {
@@ -66,6 +69,7 @@ impl Groups {
         self.check_members(&ids, force).await?;
         self.check_caught_up(&learners).await?;
         // The digests have gone through the log, so the catalog is that of this term.
+        self.check_sole_owner().await?;
         check_catalog(&self.catalog(), Some(weighed))?;
         if self.group().standing().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
@@ -100,6 +104,31 @@ impl Groups {
             );
         }
         Ok((catalog.version() >= version::THIRD && !self.is_forming()).then_some(last + 1))
+    }
+
+    /// After a forced recovery, some of this group's slots may belong to a split that its log has lost. A new group
+    /// there would supersede their owner, which would drop its keys.
+    async fn check_sole_owner(&self) -> Result<(), ChangeError> {
+        let doubt = || {
+            let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
+            let slots = catalog.slots();
+            let mut others = map
+                .decided()
+                .map(|one| one.group)
+                .filter(|id| *id != slots.start);
+            others.find_map(|id| match slots.contains(id) {
+                true => Some(format!("group {id} has the slots from {id} on")),
+                false => (catalog.generation() > 0 && !map.has_led(id)).then(|| {
+                    format!(
+                        "group {id} has not answered, and may know of a split that a forced recovery has lost: \
+                         bring it back or restore it first"
+                    )
+                }),
+            })
+        };
+        // A leader that has just started needs a round of gossip.
+        self.wait_until(GOSSIP_MS, || doubt().is_none()).await;
+        doubt().map_or(Ok(()), late)
     }
 
     async fn check_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {

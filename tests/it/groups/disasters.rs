@@ -4,10 +4,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{
-    await_groups, await_healthy, await_log, await_reply, back_up, expect, expect_exit, lose,
-    recover, restore, split_off, status,
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect,
+    expect_exit, lose, recover, restore, split_line, split_off, status,
 };
-use crate::kit::{Cluster, PATIENCE, bulk, eventually, integer, ok, program, shown};
+use crate::kit::{Certificates, Cluster, PATIENCE, bulk, eventually, integer, ok, program, shown};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 const SUPERSEDED: &str = "without this node, which has the data of epoch";
@@ -68,7 +68,11 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
 
 /// Group 0 is nodes 0 to 2, group 8192 node 3, and group 4096 node 4. Node 2 is stopped, and has missed the last split.
 fn with_a_missed_split() -> Cluster {
-    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[1, 1, 3, 1, 2]);
+    miss_a_split(Cluster::together(5, 1, &[]))
+}
+
+fn miss_a_split(cluster: Cluster) -> Cluster {
+    let mut cluster = cluster.with_cores(&[1, 1, 3, 1, 2]);
     cluster.begin(3);
     split_off(&mut cluster, 3..4, 8192);
     expect(
@@ -203,6 +207,83 @@ fn a_group_that_was_recovered_alone_cedes_slots_and_imposes_its_catalog() {
     expect(&mut cluster.connect(3), &[("ACL DELUSER later", ":1")]);
     change_catalog(&cluster, 4);
     await_changed_catalog(&cluster, &[2, 3, 4]);
+}
+
+#[test]
+fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
+    let mut cluster = with_a_missed_split();
+    // The checkpoint persists its map of the groups.
+    assert_eq!(cluster.ask(3, "SAVE"), Some(ok()));
+    lose(&mut cluster, &[0, 1]);
+    (3..5).for_each(|node| cluster.kill(node));
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes --assume-down 8192"),
+        0,
+        &["with slots 0-8191"],
+    );
+    cluster.start(2, &[]);
+    cluster.start(0, &["--join", &cluster.address(2), "--join-as", "learner"]);
+    await_reply(&cluster, 0, "GET b", "1");
+    // Either would take the key `c` from its owner.
+    let splits =
+        ["SLOT 4096 FORCE", "SLOT 6000 FORCE"].map(|options| split_line(&cluster, 0..1, options));
+    for line in &splits {
+        expect(
+            &mut cluster.connect(2),
+            &[(line, "-TRYAGAIN group 8192 has not answered")],
+        );
+    }
+    cluster.start(3, &[]);
+    await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
+    await_reply(&cluster, 2, &splits[1], "-ERR SLOT must be from 1 to 4095");
+    cluster.start(4, &[]);
+    await_reply(&cluster, 0, "GET c", "new");
+    await_reply(
+        &cluster,
+        0,
+        &split_line(&cluster, 0..1, "SLOT 3000 FORCE"),
+        "OK",
+    );
+    await_groups(&cluster, 4);
+    expect(&mut cluster.connect(4), &[("INCR b", ":2")]);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_group_with_a_witness_is_recovered_over_tls() {
+    let certificates = Certificates::new();
+    let tls = certificates.arguments(0);
+    let mut args = vec!["--tls-cluster", "yes"];
+    args.extend(tls.iter().map(String::as_str));
+    let mut cluster = Cluster::together(4, 1, &args);
+    let peers = cluster.peers(3);
+    for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
+        cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
+    }
+    cluster.wait_for_all(3);
+    add_learners(&mut cluster, 3..4);
+    leave_behind(&mut cluster, 1);
+    await_reply(
+        &cluster,
+        0,
+        &split_line(&cluster, 3..4, "SLOT 8192 FORCE"),
+        "OK",
+    );
+    expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
+    lose(&mut cluster, &[0]);
+    let shown = ["a witness, is reachable", "group 0, with slots 0-8191"];
+    expect_exit(&recover(&mut cluster, 1, "--yes"), 0, &shown);
+    cluster.start(1, &[]);
+    expect(&mut cluster.connect(1), &[("GET a", "new")]);
+    cluster.expect_end(2, SUPERSEDED);
+    cluster.wipe(2);
+    join(&mut cluster, 0, 1);
+    cluster.start(2, &["--join", &cluster.address(1), "--witness", "yes"]);
+    eventually("three voters", || {
+        cluster.field(1, "raft_voters").split(',').count() == 3
+    });
+    await_healthy(&cluster, 3);
+    expect(&mut cluster.connect(3), &[("INCR b", ":2")]);
 }
 
 #[test]
@@ -397,4 +478,52 @@ fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
     expect(&mut cluster.connect(1), &[("KEYS ?", "[c]")]);
     await_changed_catalog(&cluster, &[0, 1, 2, 3]);
     await_healthy(&cluster, 2);
+}
+
+fn with_a_missed_split_at_version_2() -> Cluster {
+    let mut cluster = Cluster::together(5, 1, &[]);
+    cluster.set_variable(Some(("QUORATE_SPEAKS", "2")));
+    let mut cluster = miss_a_split(cluster);
+    assert_eq!(cluster.number(0, "raft_cluster_version"), 2);
+    lose(&mut cluster, &[0, 1]);
+    cluster
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
+    let mut cluster = with_a_missed_split_at_version_2();
+    cluster.set_variable(None);
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes"),
+        0,
+        &["group 0, with slots 0-4095"],
+    );
+    cluster.start(2, &[]);
+    expect(
+        &mut cluster.connect(2),
+        &[("GET c", "new"), ("ACL DELUSER old", ":1")],
+    );
+    (2..5).for_each(|node| await_reply(&cluster, node, "ACL USERS", "[default]"));
+    await_groups(&cluster, 3);
+    await_healthy(&cluster, 4);
+    assert_eq!(cluster.number(2, "raft_cluster_version"), 2);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn status_names_the_overlap_after_a_blind_recovery_at_version_2() {
+    let mut cluster = with_a_missed_split_at_version_2();
+    (3..5).for_each(|node| cluster.kill(node));
+    expect_exit(
+        &recover(&mut cluster, 2, "--yes --assume-down 8192"),
+        0,
+        &[],
+    );
+    (2..5).for_each(|node| cluster.start(node, &[]));
+    let overlap = "groups 0 and 4096 both serve slots 4096-8191";
+    for node in 2..5 {
+        eventually(overlap, || status(&cluster, node).output.contains(overlap));
+    }
+    expect_exit(&status(&cluster, 2), 4, &[overlap]);
 }

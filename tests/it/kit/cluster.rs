@@ -78,6 +78,7 @@ pub struct Cluster {
     seats: Vec<Seat>,
     network: Option<Network>,
     program: PathBuf,
+    variable: Option<(&'static str, &'static str)>,
     args: Vec<String>,
     home: Option<tempfile::TempDir>,
 }
@@ -142,6 +143,7 @@ impl Cluster {
             seats: seats.collect(),
             network,
             program: super::program().into(),
+            variable: None,
             args: args.iter().map(ToString::to_string).collect(),
             home: Some(home),
         }
@@ -158,6 +160,11 @@ impl Cluster {
     /// Nodes run this binary from their next start on.
     pub fn set_program(&mut self, program: PathBuf) {
         self.program = program;
+    }
+
+    /// Nodes have this in their environment from their next start on.
+    pub fn set_variable(&mut self, variable: Option<(&'static str, &'static str)>) {
+        self.variable = variable;
     }
 
     pub fn count(&self) -> usize {
@@ -201,7 +208,7 @@ impl Cluster {
 
     /// Starts a node on what it has, with `args` behind those of all.
     pub fn start(&mut self, node: usize, args: &[&str]) {
-        self.start_with(node, args, None);
+        self.start_with(node, args, self.variable);
     }
 
     /// As [`Cluster::start`], with a variable in its environment.
