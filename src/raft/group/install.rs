@@ -3,10 +3,11 @@
 use std::io;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::SnapshotResponse;
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use openraft::storage::Snapshot;
 
 use super::Group;
+use super::serve::unanswered;
 use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
@@ -45,6 +46,9 @@ impl Group {
             snapshot
         };
         let last = meta.last_log_id;
+        if wanted && let Some(last) = last {
+            self.truncate_conflict(vote, last).await?;
+        }
         let checkpoint = Snapshot { meta, snapshot };
         #[cfg(feature = "sim")]
         if crate::rt::sim::has(crate::rt::sim::Bug::InstallInBackground) {
@@ -55,7 +59,7 @@ impl Group {
             return Ok(SnapshotResponse::new(vote));
         }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
-        let answer = installed.map_err(|error| io::Error::other(error.to_string()))?;
+        let answer = installed.map_err(unanswered)?;
         hide_later_group(vote, answer.vote)?;
         // openraft answers at once if it knows these entries to be committed, even while they are
         // being written. The leader would count this node for `all` and `WAIT`.
@@ -65,6 +69,27 @@ impl Group {
             ));
         }
         Ok(answer)
+    }
+
+    /// Truncates the log from the index of `last` on, if it has a different entry there.
+    ///
+    /// openraft's install would truncate all that it does not know to be committed. After a restart that includes
+    /// committed membership entries, which it cannot revert.
+    async fn truncate_conflict(&self, vote: Vote, last: LogId) -> io::Result<()> {
+        let local = self
+            .raft
+            .with_raft_state(move |state| state.log_ids.get(last.index));
+        let local = local.await.map_err(unanswered)?;
+        if local.is_some_and(|local| local != last) {
+            let probe = AppendEntriesRequest {
+                vote,
+                prev_log_id: Some(last),
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            self.raft.append_entries(probe).await.map_err(unanswered)?;
+        }
+        Ok(())
     }
 
     fn is_durable(&self, committed: LogId) -> bool {

@@ -161,6 +161,6 @@ impl Group {
     }
 }
 
-fn unanswered(error: impl std::fmt::Display) -> io::Error {
+pub(super) fn unanswered(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use openraft::AsyncRuntime;
 
 use super::Event;
-use super::nodes::{Cluster, payloads, propose, until};
+use super::nodes::{Cluster, member, payloads, propose, until};
 use crate::error::Unavailable;
 use crate::raft::Role;
 use crate::raft::runtime::Glommio;
@@ -93,6 +93,43 @@ fn a_node_behind_the_purged_log_receives_the_checkpoint() {
         let state = cluster.node(away).group.state();
         assert_eq!(state.checkpoint_index, Some(meta.position.index));
         assert_eq!(state.voters.len(), 3);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
+    Glommio::run(async {
+        let mut cluster = Cluster::start().await;
+        cluster.add_waiting(4).await;
+        let deposed = cluster.leader(|_| true).await;
+        let old = deposed.id;
+        propose(deposed, 0..5).await;
+        // A second membership entry proves the first one committed, even after a restart.
+        deposed.group.add_learner(member(4)).await.expect("added");
+        propose(deposed, 5..10).await;
+
+        cluster.lan.cut(old);
+        let length = deposed.log.records().len();
+        for (tag, payload) in (100..).zip(payloads(100..150)) {
+            let proposed = deposed.group.propose(tag, payload, true);
+            proposed.expect("the lease holds");
+        }
+        until(|| (deposed.log.records().len() == length + 50).then_some(())).await;
+        deposed.group.stop().await;
+
+        propose(cluster.leader(|id| id != old).await, 10..20).await;
+        for node in cluster.others(old) {
+            until(|| (node.applier.state() == payloads(0..20)).then_some(())).await;
+            let meta = node.group.checkpoint().await.expect("a checkpoint");
+            let purged = || node.group.state().purged_index;
+            until(|| (purged() == Some(meta.position.index)).then_some(())).await;
+        }
+
+        cluster.restart(old).await;
+        cluster.lan.heal(old);
+        cluster.agree(&payloads(0..20)).await;
+        assert_eq!(cluster.node(old).group.state().members.len(), 4);
         cluster.stop().await;
     });
 }

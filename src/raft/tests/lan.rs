@@ -298,7 +298,7 @@ impl Peers for Port {
         checkpoint: Checkpoint,
     ) -> Answer<SnapshotResponse<Types>> {
         self.call("install", to, move |node| async move {
-            node.raft.install_full_snapshot(vote, checkpoint).await
+            node.answer_install(vote, checkpoint).await
         })
     }
 
