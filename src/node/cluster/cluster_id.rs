@@ -3,6 +3,8 @@
 //!
 //! One is drawn before the cluster begins and known once it has begun: while the node tries, another
 //! cluster may take it in, and has an id of its own.
+//!
+//! If that node is lost before any member has learned the id, the leader assigns a new one.
 
 use std::cell::Cell;
 use std::io;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use crate::error::Fatal;
 use crate::log::meta::Meta;
-use crate::raft::Group;
+use crate::raft::{Group, Member};
 use crate::rt;
 
 use super::membership::{Cluster, draw_id};
@@ -27,6 +29,8 @@ const ASK_LAST: Duration = Duration::from_secs(10);
 pub struct ClusterId {
     meta: Rc<Meta>,
     known: Cell<u64>,
+    /// The id that is being persisted, or 0.
+    pending: Cell<u64>,
 }
 
 impl ClusterId {
@@ -43,7 +47,11 @@ impl ClusterId {
         let state = group.state();
         // A cluster for which one was drawn and that did not begin has none.
         let known = Cell::new(if state.members.is_empty() { 0 } else { known });
-        let cluster_id = ClusterId { meta, known };
+        let cluster_id = ClusterId {
+            meta,
+            known,
+            pending: Cell::default(),
+        };
         if matches!(&state.members[..], [only] if only.member.id == state.node_id) {
             let drawn = cluster_id.draw().await?;
             cluster_id.begun(drawn);
@@ -54,6 +62,14 @@ impl ClusterId {
     /// 0 where it is not known.
     pub fn known(&self) -> u64 {
         self.known.get()
+    }
+
+    /// The id that peers are told. It includes one that is being persisted, so that the leader assigns no second.
+    pub fn announced(&self) -> u64 {
+        match self.known() {
+            0 => self.pending.get(),
+            known => known,
+        }
     }
 
     /// Keeps one for a cluster that is about to begin here: a new one, unless it is known. To be
@@ -85,8 +101,9 @@ impl ClusterId {
         self.put(self.known()).await
     }
 
-    /// A member has told it.
+    /// Persists the id that the members agree on.
     async fn keep(&self, id: u64) -> Result<(), Fatal> {
+        self.pending.set(id);
         self.put(id).await?;
         self.known.set(id);
         Ok(())
@@ -119,7 +136,8 @@ pub async fn learn(cluster: Weak<Cluster>) {
     while let Some(cluster) = cluster.upgrade()
         && cluster.cluster_id.known() == 0
     {
-        if let Some(id) = cluster.id_told().await
+        if let Some(id) = cluster.find_id().await
+            && cluster.cluster_id.known() == 0
             && let Err(error) = cluster.cluster_id.keep(id).await
         {
             tracing::warn!("{error}");
@@ -135,23 +153,26 @@ pub async fn learn(cluster: Weak<Cluster>) {
 }
 
 impl Cluster {
-    async fn id_told(&self) -> Option<u64> {
-        for member in self.rpc.group.state().members {
-            if member.member.id == self.own.id {
-                continue;
-            }
-            let Ok(address) = member.member.address.parse() else {
-                continue;
-            };
-            let told = self.who_is_at(&address).await;
-            // Another node there may belong to another cluster.
-            let told = told.filter(|told| told.node_id == member.member.id);
-            let id = told.map(|told| told.cluster_id).filter(|id| *id != 0);
-            if id.is_some() {
-                return id;
+    /// The id of any member that has one. On the leader, a new id if every member replies that it has none.
+    async fn find_id(&self) -> Option<u64> {
+        let state = self.rpc.group.state();
+        let members = state.members.iter().map(|state| &state.member);
+        let mut is_lost = self.rpc.group.is_leader();
+        for member in members.clone().filter(|member| member.id != self.own.id) {
+            match self.id_announced_by(member).await {
+                Some(0) => {}
+                Some(id) => return Some(id),
+                None => is_lost = false,
             }
         }
-        None
+        // Node ids are random too, and successive leaders choose the same one.
+        members.map(|member| member.id).max().filter(|_| is_lost)
+    }
+
+    async fn id_announced_by(&self, member: &Member) -> Option<u64> {
+        let reply = self.who_is_at(&member.address.parse().ok()?).await?;
+        // Another node there may belong to another cluster.
+        (reply.node_id == member.id).then_some(reply.cluster_id)
     }
 }
 
@@ -175,6 +196,7 @@ mod tests {
             let cluster_id = ClusterId {
                 meta: meta.clone(),
                 known: Cell::default(),
+                pending: Cell::default(),
             };
             let drawn = cluster_id.draw().await.unwrap();
             assert_eq!((kept(&meta), cluster_id.known()), (drawn, 0));
@@ -197,6 +219,7 @@ mod tests {
             let begins = ClusterId {
                 meta: meta.clone(),
                 known: Cell::default(),
+                pending: Cell::default(),
             };
             let drawn = begins.draw().await.unwrap();
             begins.begun(drawn);

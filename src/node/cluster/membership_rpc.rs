@@ -161,7 +161,7 @@ impl PeerHandler for MembershipRpc {
                 let mut answer = BytesMut::from(&rpc::ok()[..]);
                 answer.put_u64_le(cluster.own.id);
                 answer.put_u8((!state.members.is_empty()).into());
-                answer.put_u64_le(cluster.cluster_id.known());
+                answer.put_u64_le(cluster.cluster_id.announced());
                 answer.put_u16_le(version::spoken());
                 answer.put_u8(cluster.own.is_witness.into());
                 answer.put_slice(cluster.own.zone.as_bytes());

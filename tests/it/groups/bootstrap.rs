@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate::limits::VERSIONS_ASKED_MS;
+use quorate::log::meta::Meta;
 
-use super::{await_groups, begin_groups, expect, nodes_of, split_line};
+use super::{await_groups, begin_groups, expect, nodes_of, split_line, split_off};
 use crate::kit::{Cluster, command, eventually, ok, shown};
 
 #[test]
@@ -134,4 +135,39 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
     eventually("the other group has both", || {
         versions(&cluster) == [3; 4] && cluster.info(3, "server", "durability") == "all"
     });
+}
+
+#[test]
+fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
+    let mut cluster = Cluster::together(4, 1, &[]);
+    cluster.begin(3);
+    let id_of = |cluster: &Cluster, node| cluster.field(node, "raft_cluster_id");
+    let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');
+    let await_id = |cluster: &Cluster| {
+        cluster.await_some("one cluster id", |cluster| {
+            let mut ids: BTreeSet<String> = (0..3).map(|node| id_of(cluster, node)).collect();
+            ids.pop_first().filter(|id| ids.is_empty() && is_known(id))
+        })
+    };
+    let erase_id = |cluster: &mut Cluster, count: usize| {
+        (0..3).for_each(|node| cluster.kill(node));
+        for node in 0..count {
+            let meta = Meta::open(&cluster.directory(node).join("meta")).unwrap();
+            drop(meta.put("cluster-id", vec![0; 8]));
+        }
+        (0..count).for_each(|node| cluster.start(node, &[]));
+        cluster.wait_for_all(count);
+    };
+    let first = await_id(&cluster);
+
+    // The member that is down may have the id. The leader gets time to ask for it.
+    erase_id(&mut cluster, 2);
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.start(2, &[]);
+    assert_eq!(await_id(&cluster), first);
+
+    erase_id(&mut cluster, 3);
+    assert_ne!(await_id(&cluster), first);
+    split_off(&mut cluster, 3..4, 8192);
+    assert_eq!(cluster.ask(0, "SET a 1"), Some(ok()));
 }
