@@ -217,8 +217,9 @@ impl Cluster {
     /// Whether `why` a node has stopped is that it was fenced, and there was reason to.
     fn is_rightly_fenced(&self, machine: &Machine, why: &str) -> bool {
         let is_aborted = self.entries.splits.aborts(machine.number) > machine.aborts_seen.get();
+        // A learner of an aborted split may hear of the next attempt before it hears of the abort.
         let is_right = why.contains("was aborted") && is_aborted
-            || why.contains("without this node") && machine.is_superseded.get();
+            || why.contains("without this node") && (is_aborted || machine.is_superseded.get());
         machine.is_fenced.set(is_right);
         is_right
     }
