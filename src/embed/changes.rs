@@ -49,7 +49,7 @@ use crate::sync::block_on;
 /// them follows it with `group:SLOT`. To read the other side, ask one of its nodes for the index of the split.
 ///
 /// What was acknowledged at `low` or `medium` may be lost with the machines of a quorum. Then the log goes on with
-/// other changes at the same indexes. A forced recovery, in contrast, is reported as [`Gone`].
+/// other changes at the same indexes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
 pub struct Changes {
     follower: Consumer,
     sets: VecDeque<ChangeSet>,

@@ -381,6 +381,12 @@ impl fmt::Display for Place {
                 "\nUsers, functions and settings will be {whose}, {until}."
             )?;
         }
+        if !self.is_third() {
+            f.write_str(
+                "\nBelow cluster version 3 clients are not told of the recovery: reset change feed consumers and \
+                 drop ETags.",
+            )?;
+        }
         Ok(())
     }
 }

@@ -518,7 +518,7 @@ fn status_names_the_overlap_after_a_blind_recovery_at_version_2() {
     expect_exit(
         &recover(&mut cluster, 2, "--yes --assume-down 8192"),
         0,
-        &[],
+        &["reset change feed consumers"],
     );
     (2..5).for_each(|node| cluster.start(node, &[]));
     let overlap = "groups 0 and 4096 both serve slots 4096-8191";
