@@ -45,6 +45,8 @@ struct Proxied {
     bytes: usize,
     /// The writes are to be on the disk of every voter, and that is not known yet.
     is_held: bool,
+    /// The log index in the answer of another leader that has run the commands, or 0.
+    remote_index: u64,
     sender: oneshot::Sender<Option<Bytes>>,
 }
 
@@ -64,7 +66,7 @@ impl Proxied {
     /// Layout: `proxy`.
     fn answer(self, index: u64) {
         let mut answer = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
-        answer.put_u64_le(index);
+        answer.put_u64_le(index.max(self.remote_index));
         for reply in self.replies.into_iter().flatten() {
             answer.put_u32_le(reply.len() as u32);
             answer.put_slice(&reply);
@@ -96,6 +98,7 @@ impl Sequencer {
             missing: callers.len(),
             bytes: 0,
             is_held: submission.local.all && !submission.commands.is_empty(),
+            remote_index: 0,
             sender,
         };
         self.proxied.next.set(number + 1);
@@ -128,6 +131,7 @@ impl Sequencer {
         };
         self.with_guest(first.client, |guest| {
             guest.is_held = false;
+            guest.remote_index = answers.index;
             for (caller, reply) in local.callers.iter().zip(&answers.replies) {
                 let refusal = || encoded(&Error::new(answers.why.to_string()));
                 let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());

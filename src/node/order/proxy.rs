@@ -335,6 +335,8 @@ impl State {
                 self.outgoing.push_back(answered);
             }
         }
+        // The call ran ahead of this node's log, so a read index obtained meanwhile may precede its writes.
+        self.queue.restart_reads();
     }
 
     /// Nothing is known of a call, or that it was `refused`: whatever has done nothing waits again.

@@ -16,6 +16,7 @@
 //! - Reads stand in the queue behind the writes of their connection. They run when they are at its
 //!   front and a read index for them was applied, or right before a batch behind them: that one
 //!   entered the log after the reads came, so what it is applied to is no older than they ask.
+//!   Reads behind a proxied batch use a read index that was requested after its answer.
 //! - Moments are on the steady clock: waiting goes on where somebody sets the time. An entry's stamp
 //!   is Unix time.
 //!

@@ -388,6 +388,53 @@ fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
     }
 }
 
+#[test]
+fn a_read_behind_a_proxied_write_waits_for_a_later_read_index() {
+    let at = |index| Position {
+        term: 1,
+        leader: 9,
+        index,
+    };
+    for round_ends_first in [true, false] {
+        let mut state = State::unpipelined(7);
+        state.trouble = Some(Unavailable::Loading);
+        state.look(RaftStatus {
+            term: 1,
+            authority: Authority::Follower { leader: 9 },
+        });
+        state.submit(commands(1), 0);
+        state.prepare_forward(0);
+        let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
+
+        // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
+        state.trouble = None;
+        state.skipped(at(5));
+        state.submit(batch(1), 1);
+        let early = state.take_round(1).unwrap();
+        if round_ends_first {
+            state.round_ended(early, Some(5), 2);
+        }
+        let answer = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
+        state.proxy_ended(call.call, ProxyEnd::Done(answer.into()), 3);
+        if !round_ends_first {
+            state.round_ended(early, Some(5), 4);
+        }
+        state.deliver_reads();
+        assert!(matches!(
+            state.outgoing.make_contiguous(),
+            [Outgoing::Answer(..)]
+        ));
+
+        let late = state.take_round(5).unwrap();
+        state.round_ended(late, Some(6), 6);
+        state.skipped(at(6));
+        assert!(matches!(
+            state.outgoing.make_contiguous(),
+            [_, Outgoing::Deliver(read)] if read.index == 6
+        ));
+    }
+}
+
 /// A node without room has the leader serve its clients, in their order, and refuses what only it could.
 #[test]
 fn a_leader_serves_for_a_node_without_room() {
@@ -450,6 +497,7 @@ fn a_leader_serves_for_a_node_without_room() {
     };
     leader.guests_answered(&local, &answers);
     let answer = answer.try_recv().unwrap().flatten().unwrap();
+    assert_eq!(answer[..8], answers.index.to_le_bytes());
     assert!(answer[8..].starts_with(b"\x01\0\0\0+"));
     assert!(answer.ends_with(b"in memory\r\n"));
 
