@@ -115,6 +115,20 @@ impl Item {
     }
 }
 
+impl Queue {
+    /// Refuses the commands that have timed out, if the group of `slots` is down.
+    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<Forwarded>) {
+        let is_down = self.backoff_ms > 0 && (self.is_seeking || self.must_seek);
+        let is_due = |item: &Item| is_down && now_ms > item.since_ms + BATCH_PATIENCE_MS;
+        while self.items.front().is_some_and(is_due)
+            && let Some(item) = self.items.pop_front()
+        {
+            let why = format!("CLUSTERDOWN no leader is known for slots {slots}");
+            replies.push(item.error(&why));
+        }
+    }
+}
+
 impl Forwarder {
     pub fn push(&mut self, forward: Forward, map: &GroupMap, now_ms: u64) {
         self.regroup(map);
@@ -161,6 +175,8 @@ impl Forwarder {
             }
             let Some(leader) = leader_of(*id).filter(|_| !queue.must_seek) else {
                 (queue.is_seeking, queue.must_seek) = (true, false);
+                // Not only on ticks: each of them may fall between two attempts.
+                queue.expire(map.route(*id), now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
                 leaderless.push((*id, queue.backoff_ms));
@@ -326,17 +342,7 @@ impl Forwarder {
         lost.into_iter()
             .for_each(|id| self.ended(id, Outcome::Unknown, map));
         for (id, queue) in &mut self.queues {
-            let is_down = queue.backoff_ms > 0 && (queue.is_seeking || queue.must_seek);
-            let is_due = |item: &Item| is_down && now_ms > item.since_ms + BATCH_PATIENCE_MS;
-            while queue.items.front().is_some_and(is_due)
-                && let Some(item) = queue.items.pop_front()
-            {
-                let why = format!(
-                    "CLUSTERDOWN no leader is known for slots {}",
-                    map.route(*id)
-                );
-                self.replies.push(item.error(&why));
-            }
+            queue.expire(map.route(*id), now_ms, &mut self.replies);
         }
     }
 

@@ -168,3 +168,28 @@ fn a_group_without_a_leader_refuses_after_the_timeout_and_redirects_once_it_has_
     assert!(bench.calls().1.is_empty());
     assert_eq!(bench.replies(), ["-MOVED 300 10.0.1.4:7000"]);
 }
+
+#[test]
+fn a_command_times_out_although_every_tick_falls_between_two_attempts() {
+    for has_refusing_leader in [false, true] {
+        let mut bench = Bench::new();
+        if !has_refusing_leader {
+            bench.map.depose(100, 2);
+        }
+        bench.push(1, 200, "A");
+        let mut calls = Vec::new();
+        while bench.now_ms <= BATCH_PATIENCE_MS {
+            assert!(bench.replies().is_empty());
+            bench.forwarder.sought(100);
+            bench.expire(100);
+            for id in calls {
+                bench.forwarder.ended(id, Outcome::Refused, &bench.map);
+            }
+            calls = bench.calls().0;
+        }
+        assert_eq!(
+            bench.replies(),
+            ["-CLUSTERDOWN no leader is known for slots 100-16383"]
+        );
+    }
+}
