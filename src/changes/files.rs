@@ -12,7 +12,7 @@ use crate::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ
 use super::buffer::WHOLE;
 use super::consumer::Cursor;
 use super::merge::Joined;
-use super::position::{group_of, index_of};
+use super::position::{generation_of, group_of, index_of};
 use super::{Change, ChangeSet, Gone};
 
 /// What each file begins with.
@@ -322,9 +322,12 @@ impl Files {
                 return go_on(cursor, next.unwrap_or(self.complete));
             }
         }
+        // The group that this node has left, at a later time or after a forced recovery.
+        let is_foreign = |next: u64| {
+            index_of(next) <= index_of(behind) || generation_of(next) != generation_of(behind)
+        };
         match sets.first().map(|set| set.index) {
-            // The group that this node has left, at a later time.
-            Some(next) if index_of(next) <= index_of(behind) => go_on(cursor, next - 1),
+            Some(next) if is_foreign(next) => go_on(cursor, next - 1),
             _ => Ok(sets),
         }
     }
@@ -472,6 +475,22 @@ mod tests {
         assert_eq!(all(&mut files, &mut from(4)), Err(Gone { first: 12 }));
         files.write(&[joined(12, "d")], 12).unwrap();
         assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
+    }
+
+    #[test]
+    fn a_position_of_the_parent_group_is_a_gap_unless_it_precedes_the_split() {
+        let (recovered, fork) = (2_000_000_000_000, 8_192_000_000_000_000_010);
+        let folder = tempfile::tempdir().unwrap();
+        let mut files = Files::open(folder.path(), 1 << 20).unwrap();
+        files.begin(0).unwrap();
+        let changes = [joined(5, "a"), joined(fork, "b")];
+        files.write(&changes, fork).unwrap();
+        assert_eq!(all(&mut files, &mut from(7)), Ok(vec![fork]));
+        for position in [10, recovered + 3, recovered + 7, recovered + 10] {
+            let mut cursor = from(position);
+            assert_eq!(all(&mut files, &mut cursor), Err(Gone { first: fork }));
+            assert_eq!(all(&mut files, &mut cursor), Ok(vec![fork]));
+        }
     }
 
     #[test]

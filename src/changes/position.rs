@@ -16,6 +16,10 @@ pub fn group_of(position: u64) -> u64 {
     position / GROUP_UNIT
 }
 
+pub(super) fn generation_of(position: u64) -> u64 {
+    position % GROUP_UNIT / GENERATION_UNIT
+}
+
 pub(super) fn index_of(position: u64) -> u64 {
     position % GENERATION_UNIT
 }
@@ -63,6 +67,7 @@ mod tests {
         ];
         assert_eq!(positions, expected);
         assert_eq!(positions.map(group_of), [0, 8192, 8192, 16383]);
+        assert_eq!(positions.map(generation_of), [0, 0, 1, GENERATION_MAX]);
         assert_eq!(positions.map(index_of), [9, 10, 15, 20]);
     }
 }
