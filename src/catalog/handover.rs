@@ -15,11 +15,12 @@
 //! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
 //! | `left:ADDRESS` | the group that the node at this address has left for |
 //! | `generation` | see [`Catalog::generation`] |
+//! | `missing:GROUP` | 1; see [`Catalog::missing_groups`] |
 
 use crate::slot::SlotRange;
 
-use super::partition::{END, PLANNED, RELEASED, START, UNOWNED, row};
-use super::{Catalog, Change, Row};
+use super::partition::{END, PLANNED, RELEASED, START, UNOWNED, parse, row};
+use super::{Catalog, Change, Row, Table};
 
 const EPOCH: &[u8] = b"epoch";
 const UNDECIDED: &[u8] = b"undecided";
@@ -28,11 +29,13 @@ const PARENT: &[u8] = b"parent";
 pub(super) const GENERATION: &[u8] = b"generation";
 const GIVEN: &str = "given:";
 const LEFT: &str = "left:";
+const MISSING: &str = "missing:";
 
 pub(super) fn is_known(name: &[u8]) -> bool {
     [EPOCH, UNDECIDED, AWAITED, PARENT, GENERATION].contains(&name)
-        || name.starts_with(GIVEN.as_bytes())
-        || name.starts_with(LEFT.as_bytes())
+        || [GIVEN, LEFT, MISSING]
+            .iter()
+            .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// One attempt at a split: the new group, and its epoch.
@@ -77,9 +80,23 @@ impl Catalog {
         self.generation
     }
 
-    /// The change that starts a generation. `None` unless it is a later one.
-    pub fn recovering(&self, generation: u32) -> Option<Change> {
-        (generation > self.generation).then(|| change([row(GENERATION, generation.into())]))
+    /// The change that starts a generation, without the `missing` groups. `None` unless it is a later one.
+    pub fn recovering(&self, generation: u32, missing: &[u16]) -> Option<Change> {
+        let missing = missing
+            .iter()
+            .map(|group| row(format!("{MISSING}{group}").as_bytes(), 1));
+        (generation > self.generation)
+            .then(|| change(missing.chain([row(GENERATION, generation.into())])))
+    }
+
+    /// The groups that may own some of this one's slots: a forced recovery assumed them down, and no node could confirm
+    /// their split.
+    pub fn missing_groups(&self) -> impl Iterator<Item = u16> {
+        let slots = self.slots();
+        self.rows_of(Table::Partition)
+            .filter_map(|(name, _)| parse(name.strip_prefix(MISSING.as_bytes())?))
+            .map(|group| group as u16)
+            .filter(move |group| slots.start < *group && *group < slots.end)
     }
 
     /// The epoch of the last split in this log; 0 if none had one.
@@ -299,6 +316,18 @@ mod tests {
         let parent = after(&parent, parent.giving(second, std::iter::empty()));
         let decisions = [FIRST, second].map(|one| parent.decision(one));
         assert_eq!(decisions, [Decision::Aborted, Decision::Given].map(Some));
+    }
+
+    #[test]
+    fn a_group_is_missing_for_whichever_group_has_its_first_slot() {
+        let missing = |catalog: &Catalog| catalog.missing_groups().collect::<Vec<_>>();
+        let whole = Catalog::default();
+        let whole = after(&whole, whole.recovering(1, &[3000, 5000, 9000]));
+        assert_eq!(missing(&whole), [3000, 5000, 9000]);
+        assert_eq!(missing(&after(&whole, whole.ceding(FIRST))), [3000]);
+        let parent = after(&whole, whole.freezing(FIRST));
+        let child = after(&parent, parent.awaiting(FIRST));
+        assert_eq!(missing(&after(&child, child.owning(5000))), [9000]);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub const BECOME: u16 = 564;
 pub const ADOPT: u16 = 565;
 /// `__outrank revision`: raises the shared catalog's revision past that one, and past its own.
 pub const OUTRANK: u16 = 566;
-/// `__recovered generation`: a forced recovery starts that generation.
+/// `__recovered generation group..`: a forced recovery starts that generation, while those groups are missing.
 pub const RECOVERED: u16 = 567;
 
 type Handler = for<'k> fn(&'k mut Context<'_>, Args<'_>) -> Outcome<'k>;
@@ -77,9 +77,11 @@ pub(super) const SPECS: &[Spec] = &[
             Some(Change::past_revision(revision.max(catalog.revision())))
         })
     }),
-    spec(RECOVERED, "__recovered", 2, |context, args| {
+    spec(RECOVERED, "__recovered", -2, |context, args| {
         let generation = number(args)?;
-        apply(context, |catalog| catalog.recovering(generation))
+        let missing = (1..args.len() - 1).map(|at| number(args.skip(at)));
+        let missing: Vec<u16> = missing.collect::<Result<_, _>>()?;
+        apply(context, |catalog| catalog.recovering(generation, &missing))
     }),
 ];
 

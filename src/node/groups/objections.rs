@@ -95,6 +95,12 @@ impl Groups {
     ) -> Result<(), ChangeError> {
         let state = self.group().state();
         let mut objections = weaknesses(&state.voters, &self.learners(ids)?);
+        objections.extend(self.catalog().missing_groups().map(|group| {
+            format!(
+                "group {group} has been missing since a forced recovery, and would lose its keys to the new group if \
+                 it returns"
+            )
+        }));
         let members = state.members.iter().map(|one| &one.member);
         let answers = members.map(|member| self.objection_of(member, ids.contains(&member.id)));
         for answer in join_all(answers).await {

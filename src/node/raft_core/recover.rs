@@ -146,7 +146,7 @@ pub async fn recover_on(
     let (found, ()) = join(fellows, place.ask(&transport, config, &address, &remains)).await;
     transport.stop().await;
     let shown = format!("{found}{place}");
-    let missing = place.missing_consent(recovery);
+    let missing = place.missing_consent();
     let refusal = found
         .refusal(recovery)
         .or(place.refusal(recovery, restored));

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::iter::once;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -43,6 +44,8 @@ pub struct Place {
     shared_catalog: Option<Bytes>,
     /// See [`Place::offset_of`].
     epoch_offset: u32,
+    /// `--assume-down`
+    assumed_down: BTreeSet<u16>,
 }
 
 impl Place {
@@ -74,6 +77,7 @@ impl Place {
             learners: remains.learners(),
             shared_catalog: None,
             epoch_offset: 0,
+            assumed_down: recovery.down.iter().copied().collect(),
         })
     }
 
@@ -139,7 +143,8 @@ impl Place {
     /// The id that the cluster keeps; `None` if it becomes a new one. It is kept too if there may be other groups, so that
     /// this one cedes their slots when it hears of them.
     pub fn cluster_id(&self) -> Option<u64> {
-        let may_have_split = self.is_third() && !self.silent_learners().is_empty();
+        let may_have_split = self.is_third()
+            && (!self.silent_learners().is_empty() || self.missing_groups().next().is_some());
         self.survey
             .cluster_id
             .filter(|_| self.is_partitioned() || may_have_split)
@@ -157,6 +162,12 @@ impl Place {
             down.extend(self.open_split().map(|to| to.group));
         }
         down
+    }
+
+    /// The groups that the operator has named within this one's slots. No node that has answered knows them.
+    fn missing_groups(&self) -> impl Iterator<Item = u16> {
+        let inside = self.group + 1..self.slots().end;
+        self.assumed_down.range(inside).copied()
     }
 
     /// Whether the group can go on at cluster version 3: it has reached that, or all groups have answered and speak it.
@@ -224,10 +235,10 @@ impl Place {
     }
 
     /// What the operator has yet to say.
-    pub fn missing_consent(&self, recovery: &Recovery) -> Option<String> {
+    pub fn missing_consent(&self) -> Option<String> {
         let down = self.down();
         let ids: Vec<String> = down.iter().map(u16::to_string).collect();
-        down.iter().any(|id| !recovery.down.contains(id)).then(|| {
+        (!down.is_subset(&self.assumed_down)).then(|| {
             format!(
                 "A group that does not answer may know of a split that this node has missed, and two groups would then \
                  serve the same slots. Bring those groups back, or add --assume-down {}.",
@@ -318,7 +329,12 @@ impl Place {
         }
         // Derived from the epoch, which the other groups remember even if this one has lost its log.
         let generation = self.next_epoch() / RECOVERY_EPOCHS;
-        push(RECOVERED, &[&digits(generation.into())]);
+        let missing = self.missing_groups().map(|group| digits(group.into()));
+        let arguments: Vec<Vec<u8>> = once(digits(generation.into())).chain(missing).collect();
+        push(
+            RECOVERED,
+            &Vec::from_iter(arguments.iter().map(Vec::as_slice)),
+        );
         commands
     }
 }
@@ -363,6 +379,16 @@ impl fmt::Display for Place {
                 f,
                 "\nThese learners do not answer: {}. If a split has made them a group, bring them back first.",
                 silent.join(", ")
+            )?;
+        }
+        for group in self.missing_groups() {
+            let outcome = match self.is_third() && self.cluster_id().is_some() {
+                true => "If it returns as their owner, what was written to them here is lost.",
+                false => "It must not return.",
+            };
+            write!(
+                f,
+                "\nNo reachable node can confirm group {group}, so this node will serve its slots. {outcome}"
             )?;
         }
         if self.others().next().is_some() {

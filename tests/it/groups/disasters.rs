@@ -249,6 +249,45 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
 }
 
 #[test]
+fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slots_back() {
+    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.begin(1);
+    add_learners(&mut cluster, 1..2);
+    eventually("the learner knows the cluster's id", || {
+        cluster.field(1, "raft_cluster_id") == cluster.field(0, "raft_cluster_id")
+    });
+    expect(&mut cluster.connect(1), &[("SET a old", "OK")]);
+    leave_behind(&mut cluster, 1);
+    split_off(&mut cluster, 2..3, 8192);
+    expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
+    lose(&mut cluster, &[0]);
+    cluster.stop(2);
+    expect_exit(
+        &recover(&mut cluster, 1, "--yes --assume-down 8192"),
+        0,
+        &["can confirm group 8192", "If it returns as their owner"],
+    );
+    cluster.start(1, &[]);
+    cluster.start(0, &["--join", &cluster.address(1), "--join-as", "learner"]);
+    await_reply(&cluster, 0, "GET a", "old");
+    // From the log, and then from a checkpoint.
+    for _ in 0..2 {
+        let split = split_line(&cluster, 0..1, "SLOT 8192");
+        await_reply(&cluster, 0, &split, "-ERR group 8192 has been missing");
+        assert_eq!(cluster.ask(1, "SAVE"), Some(ok()));
+        cluster.kill(1);
+        cluster.start(1, &[]);
+    }
+
+    cluster.start(2, &[]);
+    await_log(&cluster, 1, "group 8192 has the slots from 8192 on");
+    await_reply(&cluster, 0, "GET a", "new");
+    await_reply(&cluster, 1, &split_line(&cluster, 0..1, "SLOT 3000"), "OK");
+    await_groups(&cluster, 3);
+    expect(&mut cluster.connect(2), &[("INCR b", ":2")]);
+}
+
+#[test]
 #[ignore = "takes long"]
 fn a_group_with_a_witness_is_recovered_over_tls() {
     let certificates = Certificates::new();
