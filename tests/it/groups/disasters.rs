@@ -1,5 +1,6 @@
 //! Forced recoveries, and groups that lose all their data. The keys `b`, `c` and `a` are in slots 3300, 7365 and 15495.
 
+use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -285,6 +286,38 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     await_reply(&cluster, 1, &split_line(&cluster, 0..1, "SLOT 3000"), "OK");
     await_groups(&cluster, 3);
     expect(&mut cluster.connect(2), &[("INCR b", ":2")]);
+}
+
+#[test]
+fn status_names_a_group_whose_catalog_differs_until_it_has_caught_up() {
+    let Some(mut cluster) = Cluster::apart(3, 1, &["--protected-mode", "no"]) else {
+        return;
+    };
+    cluster.begin(1);
+    split_off(&mut cluster, 1..2, 8192);
+    // The third host runs no node, and reaches both groups.
+    let status = || {
+        let mut command = Command::new(program());
+        cluster.beside(2, command.args(["status", &cluster.address(0)]));
+        let ended = command.output().unwrap();
+        (
+            ended.status.code(),
+            String::from_utf8(ended.stdout).unwrap(),
+        )
+    };
+    cluster.network().cut(0, 1);
+    expect(&mut cluster.connect(0), &[("ACL SETUSER new", "OK")]);
+    await_failure(&cluster, 0);
+    let (code, output) = status();
+    let problem = "group 8192: its users, functions, scripts or settings differ";
+    assert!(
+        code == Some(3) && output.contains(problem),
+        "{code:?}: {output}"
+    );
+
+    cluster.network().heal();
+    await_reply(&cluster, 1, "ACL USERS", "[default new]");
+    eventually("a healthy cluster", || status().0 == Some(0));
 }
 
 #[test]
