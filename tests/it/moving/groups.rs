@@ -250,6 +250,13 @@ fn a_bucket_loses_its_backups_from_before_a_split() {
     eventually("the split is accepted", || connection.ask(&split) == ok());
     assert_eq!(back_up(), [1, 1, 1]);
     assert_eq!(back_up(), [0, 2, 2]);
+
+    // A restore finds the groups' subfolders.
+    let data = tempfile::tempdir().unwrap();
+    let restore = ["restore", "s3://bucket/all", "--dir", text(data.path())];
+    super::buckets::quorate(&bucket, "http", &[], &restore).expect_done();
+    let mut restored = Node::start(data.path(), &[]);
+    assert_eq!(restored.connect().ask("GET key"), bulk("value"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! One S3 bucket in memory, on loopback. The same port speaks HTTP and HTTPS, and acts as a proxy for itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -121,6 +121,7 @@ impl State {
         let key = decode(path.trim_start_matches('/'));
         let xml = match method {
             "GET" if key.is_empty() => {
+                assert!(decode(query).contains("delimiter=/"), "{query}");
                 let mut pairs = query.split('&');
                 let prefix = pairs.find_map(|pair| pair.strip_prefix("prefix="));
                 self.list(&decode(&prefix.unwrap_or_default().replace('+', " ")))
@@ -149,13 +150,19 @@ impl State {
         Some(xml.into_bytes())
     }
 
+    /// Lists with the delimiter `/`: the keys in a subfolder appear as one common prefix.
     fn list(&self, prefix: &str) -> String {
-        let found = self.objects.iter().filter(|one| one.0.starts_with(prefix));
-        let contents = found.map(|(key, bytes)| {
-            let time = "<LastModified>2020-01-01T00:00:00Z</LastModified>";
+        let time = "<LastModified>2020-01-01T00:00:00Z</LastModified>";
+        let items = self.objects.iter().filter_map(|(key, bytes)| {
             let size = bytes.len();
-            format!("<Contents><Key>{key}</Key><Size>{size}</Size>{time}</Contents>")
+            Some(match key.strip_prefix(prefix)?.split_once('/') {
+                Some((folder, _)) => {
+                    format!("<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>")
+                }
+                None => format!("<Contents><Key>{key}</Key><Size>{size}</Size>{time}</Contents>"),
+            })
         });
-        format!("<Result>{}</Result>", contents.collect::<String>())
+        let items = BTreeSet::from_iter(items);
+        format!("<Result>{}</Result>", String::from_iter(items))
     }
 }
