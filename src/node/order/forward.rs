@@ -31,7 +31,7 @@ use crate::node::raft_status::Authority;
 
 use super::entry::{BatchName, EntryWriter};
 use super::queue::{Taker, Way};
-use super::sequencer::{Outgoing, Sequencer, State};
+use super::sequencer::{Outgoing, Sequencer, State, push_outcome};
 
 /// A batch of another node.
 pub struct Foreign {
@@ -267,7 +267,7 @@ impl State {
             let outgoing = &mut self.outgoing;
             return self.queue.refuse_writes(call, |local| {
                 let why = Unavailable::NoReplicas;
-                outgoing.push_back(Outgoing::Refuse(local, why));
+                push_outcome(outgoing, Outgoing::Refuse(local, why));
             });
         }
         self.send_after_ms = now_ms + FORWARD_AGAIN_MS;

@@ -36,7 +36,7 @@ use crate::resp::Protocol;
 use crate::shard::Caller;
 
 use super::queue::{Batch, Way};
-use super::sequencer::{Outgoing, Sequencer, State};
+use super::sequencer::{Outgoing, Sequencer, State, push_outcome};
 
 pub const SYNC: u8 = 1;
 pub const ALL: u8 = 2;
@@ -332,7 +332,7 @@ impl State {
             // Its clients may have been told otherwise.
             if let Some(batch) = self.queue.remove(number) {
                 let answered = Outgoing::Answer(batch.local, answers.into());
-                self.outgoing.push_back(answered);
+                push_outcome(&mut self.outgoing, answered);
             }
         }
         // The call ran ahead of this node's log, so a read index obtained meanwhile may precede its writes.
@@ -348,7 +348,7 @@ impl State {
                 batch.wait_again();
             } else if let Some(batch) = self.queue.remove(*number) {
                 let refused = Outgoing::Refuse(batch.local, Unavailable::Uncertain);
-                self.outgoing.push_back(refused);
+                push_outcome(&mut self.outgoing, refused);
             }
         }
     }

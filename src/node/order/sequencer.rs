@@ -159,6 +159,16 @@ pub enum Outgoing {
     Answer(Arc<Local>, Arc<Answers>),
 }
 
+/// Queues the outcome of a batch ahead of the deliveries that hold no batch of this node. A lagging node always has a
+/// full queue of those, and its clients would wait for the shards to apply them. This node's batches keep their order.
+pub(super) fn push_outcome(outgoing: &mut VecDeque<Outgoing>, outcome: Outgoing) {
+    let last_local = outgoing.iter().rposition(|queued| match queued {
+        Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
+        Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Answer(..) => true,
+    });
+    outgoing.insert(last_local.map_or(0, |index| index + 1), outcome);
+}
+
 impl Sequencer {
     /// `node` is this node's id; `parker` the Raft core's: it is woken when something is to be
     /// sent.
@@ -282,7 +292,7 @@ impl Sequencer {
     /// an error that says so.
     pub fn release(&self, local: Arc<Local>, known: bool) {
         let released = Outgoing::Release(local, known);
-        self.state.borrow_mut().outgoing.push_back(released);
+        push_outcome(&mut self.state.borrow_mut().outgoing, released);
         self.parker.notify();
     }
 
@@ -591,7 +601,8 @@ impl State {
         self.position = position;
         let outgoing = &mut self.outgoing;
         self.queue.take_sent(|batch| {
-            outgoing.push_back(Outgoing::Refuse(batch.local, Unavailable::Uncertain));
+            let refused = Outgoing::Refuse(batch.local, Unavailable::Uncertain);
+            push_outcome(outgoing, refused);
         });
     }
 

@@ -435,6 +435,53 @@ fn a_read_behind_a_proxied_write_waits_for_a_later_read_index() {
     }
 }
 
+#[test]
+fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
+    let replies = [&9u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(4)].concat();
+    for end in [ProxyEnd::Done(replies.into()), ProxyEnd::Unknown] {
+        let mut state = State::unpipelined(7);
+        state.trouble = Some(Unavailable::Loading);
+        state.look(RaftStatus {
+            term: 1,
+            authority: Authority::Follower { leader: 9 },
+        });
+        let commit_remote_batch = |state: &mut State, index| {
+            let mut writer = entry::EntryWriter::new(1, 1);
+            writer.push(entry::LEADER, b"x");
+            let position = Position {
+                index,
+                ..Position::default()
+            };
+            state.committed(position, None, writer.seal(0, 0));
+        };
+        commit_remote_batch(&mut state, 1);
+        let mut stale_read = batch(1);
+        stale_read.at_once = true;
+        state.submit(stale_read, 0);
+        commit_remote_batch(&mut state, 2);
+        commit_remote_batch(&mut state, 3);
+        state.submit(commands(2), 0);
+        state.submit(commands(3), 0);
+        state.prepare_forward(0);
+        let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
+        state.proxy_ended(call.call, end, 1);
+
+        let order = state.outgoing.iter().map(|outgoing| match outgoing {
+            Outgoing::Deliver(read) if read.payload.is_empty() => "read".into(),
+            Outgoing::Deliver(entry) => format!("entry {}", entry.index),
+            Outgoing::Answer(local, _)
+            | Outgoing::Refuse(local, _)
+            | Outgoing::Release(local, _) => {
+                format!("client {}", local.callers[0].client)
+            }
+        });
+        assert_eq!(
+            Vec::from_iter(order).join(", "),
+            "entry 1, read, client 2, client 3, entry 2, entry 3"
+        );
+    }
+}
+
 /// A node without room has the leader serve its clients, in their order, and refuses what only it could.
 #[test]
 fn a_leader_serves_for_a_node_without_room() {

@@ -8,7 +8,7 @@ use crate::limits::{
 use crate::node::raft_status::Authority;
 
 use super::queue::{Batch, Way};
-use super::sequencer::{Outgoing, State};
+use super::sequencer::{Outgoing, State, push_outcome};
 
 /// A gap between two ticks that no ordinary turn causes, in ms.
 const PREEMPTED_MS: u64 = 1000;
@@ -21,7 +21,7 @@ impl State {
                 Way::Waiting | Way::Reads { .. } => why.clone(),
                 _ => Unavailable::Uncertain,
             };
-            self.outgoing.push_back(Outgoing::Refuse(batch.local, why));
+            push_outcome(&mut self.outgoing, Outgoing::Refuse(batch.local, why));
         }
     }
 

@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::kit::{Cluster, Value, encode, eventually, field, ok};
+use crate::kit::{Cluster, Value, eventually, field, ok};
 
-/// What is written while a node is away: far more than it applies at once.
+/// Writes while a node is down: several times what its apply backlog holds, in entries and in bytes.
 const WRITES: usize = 400;
-const KEYS_A_WRITE: usize = 2000;
+const PADDING_BYTES: usize = 45_000;
+
+/// Takes some milliseconds to apply. Lua is optimized in every build, so the time to catch up is the same in all.
+const SLOW_SET: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
 
 /// What a client waits for at the very most, on a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -20,20 +23,12 @@ const READY: &str = "ready to accept connections";
 
 fn write_much(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
+    let padding = "x".repeat(PADDING_BYTES);
     for write in 0..WRITES {
-        let mut words = vec!["MSET".to_string()];
-        for key in 0..KEYS_A_WRITE {
-            words.push(format!("key:{write}:{key}"));
-            words.push(write.to_string());
-        }
-        let mut request = Vec::new();
-        encode(&words, &mut request);
-        let done = || {
-            connection.send(&request).expect("it listens");
-            connection.reply().expect("a reply") == ok()
-        };
+        let words = ["EVAL", SLOW_SET, "1", "key", &write.to_string(), &padding];
+        let done = || connection.call(&words).expect("a reply") == ok();
         // A busy machine may lose its leader.
-        eventually("the keys are written", done);
+        eventually("the key is written", done);
     }
 }
 
@@ -45,7 +40,6 @@ fn a_node_that_is_behind_says_so_until_it_is_ready() {
     cluster.stop(away);
     write_much(&cluster, cluster.leader());
     cluster.start(away, &[]);
-    let last = format!("GET key:{}:{}", WRITES - 1, KEYS_A_WRITE - 1);
     // Asked apart: what is read below may have to wait until all is here.
     let (entrance, is_ready) = (cluster.entrance(away), Arc::new(AtomicBool::new(false)));
     let until = is_ready.clone();
@@ -67,7 +61,7 @@ fn a_node_that_is_behind_says_so_until_it_is_ready() {
         // What it had said before it was asked holds.
         let ready = cluster.said(away).contains(READY);
         let asked = Instant::now();
-        let answer = cluster.ask(away, &last);
+        let answer = cluster.ask(away, "GET key");
         assert!(asked.elapsed() < ANSWER_MAX, "{answer:?}");
         let flag = cluster.info(away, "persistence", "loading");
         match answer {
