@@ -73,7 +73,8 @@ impl Group {
             let why = format!("node {to} is lagging");
             return Err(ChangeError::Late(why));
         }
-        self.vote_state.gave_up_lease_in.set(self.standing().term);
+        let term = self.standing().term;
+        self.vote_state.gave_up_lease_in.set(term);
         let triggered = self.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.explain(&fatal))?;
         let me = *self.raft.node_id();
@@ -84,6 +85,11 @@ impl Group {
             let recheck = Instant::now() + self.lease() / 16;
             if let Some(leader) = self.watch_until(recheck, taken_over).await? {
                 return Ok(leader);
+            }
+            // Proposals are paused until this returns.
+            if self.is_leader() && self.standing().term > term {
+                let why = format!("node {to} lost the election, and the leader was re-elected");
+                return Err(ChangeError::Late(why));
             }
         }
         let why = format!("node {to} has not become leader yet");

@@ -1,11 +1,13 @@
 //! Two members with data and a witness: any one of them may be lost, and nothing that was committed is.
 
+use futures::future::join;
 use openraft::AsyncRuntime;
+use openraft::raft::VoteRequest;
 
 use super::Event;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::KIND_PLACE;
+use crate::raft::types::{KIND_PLACE, LogId, Vote};
 use crate::raft::{ChangeError, Member};
 
 const WITNESS: u64 = 3;
@@ -83,6 +85,44 @@ fn nobody_leads_who_lacks_what_the_witness_knows() {
         agree(&cluster, 10).await;
         propose(cluster.leader(|_| true).await, 10..15).await;
         agree(&cluster, 15).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_transfer_ends_when_the_leader_is_re_elected() {
+    Glommio::run(async {
+        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let (leader, follower) = with_data(&cluster).await;
+        propose(leader, 0..5).await;
+        agree(&cluster, 5).await;
+        cluster.lan.cut_before("transfer", follower.id);
+        let has_begun = || cluster.lan.served("transfer") > 0;
+        let transfer = async {
+            // It may be refused before it begins, on a busy machine.
+            loop {
+                let outcome = leader.group.transfer(Some(follower.id)).await;
+                if has_begun() {
+                    return outcome;
+                }
+            }
+        };
+        // The successor's vote request is its last message.
+        let campaign = async {
+            until(|| has_begun().then_some(())).await;
+            let request = VoteRequest {
+                vote: Vote::new(leader.group.standing().term + 1, follower.id),
+                last_log_id: leader.group.log_end().map(LogId::from),
+                leadership_transfer: true,
+            };
+            let response = leader.group.answer_vote(request).await.unwrap();
+            assert!(response.vote_granted);
+        };
+        let error = join(transfer, campaign).await.0.unwrap_err().to_string();
+        assert!(error.contains("re-elected"), "{error}");
+        propose(leader, 5..10).await;
+        cluster.lan.heal(follower.id);
+        agree(&cluster, 10).await;
         cluster.stop().await;
     });
 }
