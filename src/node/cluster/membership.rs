@@ -58,6 +58,10 @@ const TELL_EVERY: u32 = 50;
 const CHANGE_TRIES_MAX: usize = 50;
 const CHANGE_AGAIN: Duration = Duration::from_millis(100);
 
+/// How many of those tries wait for a leader to be known. Even after a transfer has succeeded, a follower may not
+/// have heard from the new one.
+const NO_LEADER_TRIES_MAX: usize = 20;
+
 /// Why a change of the cluster was not made.
 pub enum NotChanged {
     /// Another node leads by now, or another change is under way: it may be asked for again.
@@ -623,11 +627,13 @@ impl Cluster {
     /// # Errors
     /// Why it was not made, for whoever asked.
     pub async fn change(&self, change: &str) -> Result<(), Error> {
-        for _ in 0..CHANGE_TRIES_MAX {
-            match self.try_change(change).await {
-                Ok(()) => return Ok(()),
-                Err(NotChanged::Refused(error)) => return Err(error),
-                Err(NotChanged::NotNow) => {}
+        for tries in 0..CHANGE_TRIES_MAX {
+            if self.rpc.group.leader().is_some() || tries >= NO_LEADER_TRIES_MAX {
+                match self.try_change(change).await {
+                    Ok(()) => return Ok(()),
+                    Err(NotChanged::Refused(error)) => return Err(error),
+                    Err(NotChanged::NotNow) => {}
+                }
             }
             rt::sleep(CHANGE_AGAIN).await;
         }

@@ -253,6 +253,21 @@ fn a_wiped_node_with_the_first_flags_joins_too() {
 }
 
 #[test]
+fn a_membership_change_waits_for_a_leader() {
+    let mut cluster = Cluster::of_three(&[]);
+    let leader = cluster.leader();
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.start(leader, &[]);
+    eventually("no leader is known", || {
+        let asked = std::time::Instant::now();
+        let reply = cluster.ask(leader, "RAFT DEMOTE 1");
+        let has_no_leader = reply.is_some_and(|reply| reply.is_error("CLUSTERDOWN no leader"));
+        assert!(!has_no_leader || asked.elapsed().as_millis() >= 1900);
+        has_no_leader
+    });
+}
+
+#[test]
 fn members_are_changed_from_any_node() {
     let mut cluster = Cluster::together(4, 1, &[]);
     cluster.begin(3);
