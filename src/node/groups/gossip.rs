@@ -51,6 +51,7 @@ pub(super) struct Gossip {
     /// The map's seeds as they are on disk, and its changes that pub/sub knows.
     stored: RefCell<Vec<u8>>,
     relayed: Cell<u64>,
+    storing: Flag,
     routes: RefCell<Routes>,
 }
 
@@ -91,6 +92,7 @@ impl Gossip {
             is_unsure: Cell::new(cluster.own.is_witness),
             stored: cluster.map.borrow().seeds().into(),
             relayed: Cell::new(0),
+            storing: Flag::default(),
             routes: RefCell::default(),
         }
     }
@@ -307,6 +309,7 @@ impl Groups {
         if let Some(report) = self.own_report() {
             self.cluster.map.borrow_mut().merge(report);
         }
+        self.store_map_if_changed();
         let map = self.cluster.map.borrow();
         let is_complete = !map.has_gap() && map.ids().all(|id| map.has_led(id));
         drop(map);
@@ -329,7 +332,6 @@ impl Groups {
                 groups.gossip.is_first_round_due.set(false);
                 groups.update_gate();
             }
-            groups.store_map().await;
             drop(round);
         });
     }
@@ -457,20 +459,34 @@ impl Groups {
         true
     }
 
-    /// Passes changed memberships on to pub/sub and to the disk.
-    async fn store_map(&self) {
-        let seeds = self.cluster.map.borrow().seeds();
-        if *self.gossip.stored.borrow() == seeds || self.has_stopped() {
+    /// Whether the disk has the map's groups and members.
+    pub(super) fn is_map_stored(&self) -> bool {
+        *self.gossip.stored.borrow() == self.cluster.map.borrow().seeds()
+    }
+
+    /// Passes changed memberships on to pub/sub and to the disk. A node that restarts without a quorum applies no split
+    /// from its log, so only the stored map tells it whom to ask whether its group was replaced.
+    pub(super) fn store_map_if_changed(self: &Rc<Self>) {
+        if self.is_map_stored() || self.has_stopped() {
             return;
         }
+        let Some(storing) = self.gossip.storing.raise() else {
+            return;
+        };
         self.update_relay();
-        match self
-            .unless_stopped(self.cluster.meta.put(STORED_MAP, seeds.clone()))
-            .await
-        {
-            Some(Ok(())) => drop(self.gossip.stored.replace(seeds)),
-            Some(Err(error)) => tracing::warn!("cannot persist the map of the groups: {error}"),
-            None => {}
-        }
+        let (groups, seeds) = (self.clone(), self.cluster.map.borrow().seeds());
+        rt::spawn(async move {
+            let put = groups.cluster.meta.put(STORED_MAP, seeds.clone());
+            match groups.unless_stopped(put).await {
+                Some(Ok(())) => drop(groups.gossip.stored.replace(seeds)),
+                Some(Err(error)) => {
+                    tracing::warn!("cannot persist the map of the groups: {error}");
+                    let backoff = rt::sleep(Duration::from_millis(GOSSIP_MS));
+                    groups.unless_stopped(backoff).await;
+                }
+                None => {}
+            }
+            drop(storing);
+        });
     }
 }

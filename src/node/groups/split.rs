@@ -90,6 +90,8 @@ impl Groups {
             addresses.join(", ")
         );
         self.await_leader(weighed).await;
+        self.store_map_if_changed();
+        self.wait_until(GOSSIP_MS, || self.is_map_stored()).await;
         Ok(())
     }
 

@@ -89,6 +89,24 @@ fn miss_a_split(cluster: Cluster) -> Cluster {
 }
 
 #[test]
+fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quorum() {
+    let mut cluster = Cluster::together(4, 1, &[]);
+    cluster.begin(2);
+    add_learners(&mut cluster, 2..4);
+    let leader = cluster.leader();
+    for (node, options) in [(2, "SLOT 8192 FORCE"), (3, "SLOT 4096 FORCE")] {
+        let line = split_line(&cluster, node..node + 1, options);
+        await_reply(&cluster, leader, &line, "OK");
+    }
+    for node in [leader, 1 - leader, 2, 3] {
+        cluster.kill(node);
+    }
+    cluster.start(leader, &[]);
+    cluster.connect(leader);
+    assert_eq!(cluster.info(leader, "cluster", "cluster_groups"), "3");
+}
+
+#[test]
 fn a_survivor_learns_what_it_has_missed_and_its_old_group_is_fenced() {
     let mut cluster = with_a_missed_split();
     (0..2).for_each(|node| cluster.kill(node));
