@@ -275,9 +275,11 @@ fn an_application_opens_a_port() {
     }
 }
 
-/// Runs an application by itself, as `scripts/test` builds it, so that the library is there.
-fn run_example(name: &str) -> String {
-    let features = ["run", "--quiet", "--locked", "--features", "redis"];
+/// The command that runs an example: from the folder `QUORATE_TEST_EXAMPLES`, or else through cargo.
+fn example(name: &str) -> Command {
+    if let Some(folder) = std::env::var_os("QUORATE_TEST_EXAMPLES") {
+        return Command::new(std::path::Path::new(&folder).join(name));
+    }
     let mut cargo = Command::new(env!("CARGO"));
     // Cargo sets these for a test. Build scripts of dependencies watch them, and all would be rebuilt.
     for (name, _) in std::env::vars() {
@@ -286,8 +288,14 @@ fn run_example(name: &str) -> String {
             cargo.env_remove(name);
         }
     }
-    let ran = cargo.args(features).args(["--example", name]).output();
-    let ran = ran.unwrap();
+    cargo.args(["run", "--quiet", "--locked", "--features", "redis"]);
+    cargo.args(["--example", name]);
+    cargo
+}
+
+/// Runs an example to its end, and returns its output.
+fn run_example(name: &str) -> String {
+    let ran = example(name).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{said}");
     String::from_utf8_lossy(&ran.stdout).into_owned()

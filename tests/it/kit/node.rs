@@ -2,17 +2,23 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{Connection, PATIENCE, Value, free_port};
 
-/// The binary under test.
+/// The binary under test: `QUORATE_TEST_BINARY`, or else the one that cargo built with the tests.
 pub fn program() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_quorate"))
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        let named = std::env::var_os("QUORATE_TEST_BINARY");
+        named.map_or(env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
+    });
+    &PROGRAM
 }
 
 /// Sends a signal to a child that was not waited for.
@@ -56,12 +62,24 @@ fn command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     (command, output)
 }
 
+/// A node zero-fills a log segment when it starts. At the default size, that delays the fsyncs of concurrent tests
+/// by more than an election timeout. A node on a volume of its own keeps the default.
+fn segment_size_args(directory: &Path, args: &[&str]) -> &'static [&'static str] {
+    let device = |path: &Path| Some(path.metadata().ok()?.dev());
+    let shares_disk = directory.ancestors().find_map(device) == device(&std::env::temp_dir());
+    match shares_disk && !args.contains(&"--log-segment-size") {
+        true => &["--log-segment-size", "4mb"],
+        false => &[],
+    }
+}
+
 fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
+    let segment_size = segment_size_args(directory, args);
     let port = port.to_string();
     let directory = directory.to_str().expect("a directory in UTF-8");
     ["--port", &port, "--dir", directory]
         .into_iter()
-        .chain(args.iter().copied())
+        .chain(segment_size.iter().chain(args).copied())
         .map(String::from)
         .collect()
 }
