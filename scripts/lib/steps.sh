@@ -1,46 +1,64 @@
 # Runs steps, bounded in time, and counts how they went. Sourced by scripts/test.
+#
+# Steps may run concurrently, in subshells, so each appends its results to files in $steps_dir.
 
-passed=0
-failed=0
-failures=()
-panics=()
-skips=()
-background=
+# The process id of the last job in each lane.
+declare -A lanes=()
 
 steps_begin() {
     steps_dir=$(mktemp -d "${TMPDIR:-/tmp}/quorate-test.XXXXXX")
-    trap '[ -z "$background" ] || kill "$background"; rm -rf "$steps_dir"' EXIT
-    # Tests append `name: reason` here (src/rt/skip.rs).
-    export QUORATE_SKIPS=$steps_dir/skips
+    touch "$steps_dir"/{counts,failures,panics,skips,times}
+    trap steps_stop EXIT
 }
 
-# run NAME SECONDS COMMAND..: runs it, shown and kept in $output; its status is returned.
+# Ends the jobs and their commands, which `timeout` shields from the terminal's signals.
+steps_stop() {
+    kill $(jobs -p) $(cat "$steps_dir"/*.pid 2>/dev/null) 2>/dev/null
+    rm -rf "$steps_dir"
+}
+
+# count PASSED FAILED WHAT: WHAT names the failures, if there are any.
+count() {
+    echo "$1 $2" >>"$steps_dir/counts"
+    [ "$2" = 0 ] || echo "$3" >>"$steps_dir/failures"
+}
+
+# run NAME SECONDS COMMAND..: runs it and returns its status. Its output is kept in $output, and shown at its end.
 run() {
-    local name=$1 seconds=$2
+    local name=$1 seconds=$2 begun=$SECONDS TIMEFORMAT='%0R %0U %0S' status wall user system
     shift 2
-    output=$steps_dir/$((passed + failed)).log
-    echo "=== $name"
-    local begun=$SECONDS
-    timeout --kill-after=10 "$seconds" "$@" 2>&1 </dev/null | tee "$output"
-    local status=${PIPESTATUS[0]}
-    [ "$status" = 124 ] && echo "$name: not done after $seconds seconds"
-    echo "--- $name: $((SECONDS - begun)) s, status $status"
+    output=$(mktemp "$steps_dir/XXXXXX.log")
+    : >"$output.skips"
+    flock "$steps_dir" echo "=== $name: started, output in $output"
+    # In a subshell, or `time` would add the CPU time of any job that ends meanwhile.
+    (time (
+        echo "$BASHPID" >"$output.pid"
+        # Tests append `name: reason` to that file (src/rt/skip.rs).
+        QUORATE_SKIPS=$output.skips exec timeout --kill-after=10 "$seconds" "$@" >"$output" 2>&1 </dev/null
+    )) 2>"$output.time"
+    status=$?
+    rm "$output.pid"
+    read -r wall user system < <(tail -n 1 "$output.time")
+    printf '%7d %7d %7d  %s\n' "$begun" "$wall" "$((user + system))" "$name" >>"$steps_dir/times"
+    [ "$status" != 124 ] || echo "$name: timed out after $seconds s" | tee -a "$output" >>"$steps_dir/panics"
+    echo "--- $name: $wall s, status $status" >>"$output"
+    flock "$steps_dir" cat "$output"
     return "$status"
 }
 
-# step NAME SECONDS COMMAND..: counts as one.
+# step NAME SECONDS COMMAND..: counts as one, and returns whether it passed.
 step() {
     if run "$@"; then
-        passed=$((passed + 1))
+        count 1 0
     else
-        failed=$((failed + 1))
-        failures+=("$1")
+        count 0 1 "$1"
+        return 1
     fi
 }
 
 # skip NAME REASON: a step that cannot run here.
 skip() {
-    skips+=("$1: $2")
+    echo "$1: $2" >>"$steps_dir/skips"
 }
 
 # Filters cargo's output: the start of each failed test's first panic. A CI log may keep only its end.
@@ -53,20 +71,18 @@ panics_of_failed_tests() {
 
 # tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say, less the skipped tests.
 tests() {
-    : >"$QUORATE_SKIPS"
     run "$@"
     local status=$?
     local good bad
     good=$(awk '/^test result:/ { sum += $4 } END { print sum + 0 }' "$output")
     bad=$(awk '/^test result:/ { sum += $6 } END { print sum + 0 }' "$output")
-    local name reason
-    passed=$((passed + good))
+    local name reason passed=$good
     while read -r name reason; do
         # A test that skipped one part and failed in another counts as failed.
         grep -qxF "test ${name%:} ... FAILED" "$output" && continue
         skip "$1" "$name $reason"
         [ "$good" = 0 ] || passed=$((passed - 1))
-    done < <(sort -u -k1,1 "$QUORATE_SKIPS")
+    done < <(sort -u -k1,1 "$output.skips")
     if [ "$status" != 0 ] && [ "$bad" = 0 ]; then
         # It did not build, died, or ran out of time.
         bad=1
@@ -74,40 +90,46 @@ tests() {
         echo "$1: no test ran"
         bad=1
     fi
-    failed=$((failed + bad))
-    if [ "$bad" != 0 ]; then
-        failures+=("$1: $(awk '/^test .* FAILED$/ { print $2 }' "$output" | sort -u | head -20 | tr '\n' ' ')")
-        mapfile -t -O "${#panics[@]}" panics < <(panics_of_failed_tests <"$output")
-    fi
+    count "$passed" "$bad" "$1: $(awk '/^test .* FAILED$/ { print $2 }' "$output" | sort -u | head -20 | tr '\n' ' ')"
+    [ "$bad" = 0 ] || panics_of_failed_tests <"$output" >>"$steps_dir/panics"
 }
 
-# tests_begin SECONDS COMMAND..: starts tests on the CPU time that the next steps leave idle.
-tests_begin() {
-    nice -n 19 timeout --kill-after=10 "$@" >"$steps_dir/background" 2>&1 </dev/null &
-    background=$!
+# enqueue LANE COMMAND..: runs a step, or a function of steps, in the background after the lane's earlier jobs.
+enqueue() {
+    local lane=$1 unfinished
+    shift
+    # A job that dies, or is not found, leaves this file behind, and fails the gate.
+    unfinished=$(mktemp "$steps_dir/XXXXXX.job")
+    echo "$*" >"$unfinished"
+    {
+        [ -z "${lanes[$lane]:-}" ] || tail --pid="${lanes[$lane]}" --sleep-interval=0.2 -f /dev/null
+        "$@"
+        [ "$?" = 127 ] || rm "$unfinished"
+    } &
+    lanes[$lane]=$!
 }
 
-# tests_end NAME: waits for those tests, and shows and counts them as `tests` does.
-tests_end() {
-    wait "$background"
-    local status=$?
-    background=
-    tests "$1" 60 sh -c "cat \"\$0\"; exit $status" "$steps_dir/background"
+# Prints each finished step's start, duration and CPU time.
+steps_times() {
+    echo 'start s  wall s   CPU s  step'
+    sort -n "$steps_dir/times"
+    awk -v wall="$SECONDS" '{ cpu += $3 } END { printf "%15d %7d  total\n", wall, cpu }' "$steps_dir/times"
 }
 
+# Waits for all lanes, prints the summary, and returns whether the gate passed.
 steps_end() {
-    local failure skipped
-    for skipped in "${skips[@]+"${skips[@]}"}"; do
-        echo "skipped: $skipped"
+    local job passed failed
+    wait
+    for job in "$steps_dir"/*.job; do
+        [ ! -e "$job" ] || count 0 1 "$(cat "$job") did not finish"
     done
-    if [ "${#skips[@]}" != 0 ] && [ "${CI:-false}" != false ]; then
-        failed=$((failed + 1))
-        failures+=("CI allows no skips")
+    if [ -s "$steps_dir/skips" ] && [ "${CI:-false}" != false ]; then
+        count 0 1 'CI allows no skips'
     fi
-    [ "${#panics[@]}" = 0 ] || printf '%s\n' "${panics[@]}"
-    for failure in "${failures[@]+"${failures[@]}"}"; do
-        echo "failed: $failure"
-    done
-    echo "$passed passed, $failed failed, ${#skips[@]} skipped"
+    sed 's/^/skipped: /' "$steps_dir/skips"
+    cat "$steps_dir/panics"
+    sed 's/^/failed: /' "$steps_dir/failures"
+    read -r passed failed < <(awk '{ good += $1; bad += $2 } END { print good + 0, bad + 0 }' "$steps_dir/counts")
+    echo "$passed passed, $failed failed, $(wc -l <"$steps_dir/skips") skipped"
     [ "$failed" = 0 ]
 }

@@ -60,6 +60,33 @@ fn a_run_without_tests_fails() {
 }
 
 #[test]
+fn a_lane_runs_in_order_and_beside_other_steps() {
+    let steps = r#"cd "$steps_dir"
+        enqueue lane step first 60 sh -c 'until [ -e go ]; do sleep 0.05; done; sleep 0.5; touch first'
+        enqueue lane step second 60 test -e first
+        step beside 60 touch go"#;
+    let summary = "3 passed, 0 failed, 0 skipped\n";
+    assert_eq!(gate("", steps), (true, summary.into()));
+}
+
+#[test]
+fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
+    for (job, why) in [
+        ("step lint 60 false", "failed: lint"),
+        (
+            "step slow 0.1 sleep 60",
+            "slow: timed out after 0.1 s\nfailed: slow",
+        ),
+        ("exit 0", "failed: exit 0 did not finish"),
+        ("no_such_job", "failed: no_such_job did not finish"),
+    ] {
+        let steps = format!("enqueue lane {job}; enqueue lane step next 60 true");
+        let summary = format!("{why}\n1 passed, 1 failed, 0 skipped\n");
+        assert_eq!(gate("", &steps), (false, summary));
+    }
+}
+
+#[test]
 fn no_test_only_prints_that_it_skips() {
     let mut places = Vec::new();
     for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
