@@ -30,12 +30,13 @@ run() {
     output=$(mktemp "$steps_dir/XXXXXX.log")
     : >"$output.skips"
     flock "$steps_dir" echo "=== $name: started, output in $output"
-    # In a subshell, or `time` would add the CPU time of any job that ends meanwhile.
-    (time (
+    # In a subshell, or `time` would add the CPU time of any job that ends meanwhile. Without the braces,
+    # `exec` would replace the shell that is to report the times.
+    (time { (
         echo "$BASHPID" >"$output.pid"
         # Tests append `name: reason` to that file (src/rt/skip.rs).
         QUORATE_SKIPS=$output.skips exec timeout --kill-after=10 "$seconds" "$@" >"$output" 2>&1 </dev/null
-    )) 2>"$output.time"
+    ); }) 2>"$output.time"
     status=$?
     rm "$output.pid"
     read -r wall user system < <(tail -n 1 "$output.time")

@@ -87,6 +87,13 @@ fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
 }
 
 #[test]
+fn a_step_is_timed() {
+    let steps = r#"step nap 60 sleep 1
+        step timed 60 test "$(steps_times | awk '$4 == "nap" { print $2 }')" -ge 1"#;
+    assert!(gate("", steps).0);
+}
+
+#[test]
 fn no_test_only_prints_that_it_skips() {
     let mut places = Vec::new();
     for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
