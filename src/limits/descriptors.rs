@@ -15,6 +15,10 @@ pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
 const DESCRIPTORS_OF_NODE: usize = 40;
 const DESCRIPTORS_OF_CORE: usize = 8;
 
+/// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. A burst of connections exceeds
+/// its listener's share while it is queued for the handshake thread or for another core.
+pub const DESCRIPTORS_OF_PROBES: usize = 4;
+
 /// HTTP connections at a time. Each takes some 10 KB; a browser has six. One more closes the longest idle one.
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use crate::client::Client;
-use crate::limits::{ACCEPTS_MAX, TURNED_AWAY_MAX};
+use crate::limits::{ACCEPTS_MAX, DESCRIPTORS_OF_PROBES, TURNED_AWAY_MAX};
 use crate::node::Engine;
 use crate::resp::Protocol;
 use crate::rt::socket::Socket;
@@ -78,7 +78,8 @@ impl Connections {
 
     /// Begins to serve a connection that a listener brought, or hands it to who is to see it first.
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
-        if !self.descriptors.leaves(socket.as_raw_fd(), 0) {
+        let spare = DESCRIPTORS_OF_PROBES.min(self.limits.descriptor_shares);
+        if !self.descriptors.leaves(socket.as_raw_fd(), spare) {
             self.counters.connections_rejected += 1;
             if self.listeners[token as usize].door.handshakes().is_none() {
                 Socket::accepted(socket, 0).send_last(TOO_MANY);
